@@ -15,10 +15,11 @@ use crate::handle::store::StoreHandle;
 use crate::identity::Identity;
 use crate::metrics::{Labels, Metrics, PeerMetrics};
 use crate::native::{Namespace, Native, Served};
+use crate::node::error::io;
 use crate::node::{GroupOptions, Measure, NodeError, NodeOptions, Synced};
-use crate::serve::{Answering, Intake, text};
+use crate::serve::{Answering, Calling, Direct, Dispatch, Intake, Received, Responder, text};
 use crate::watch::Counts;
-use concur_core::StateMachine;
+use concur_core::{Freshness, StateMachine};
 use concur_proto::concur::v1::concur_server::ConcurServer;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -32,12 +33,17 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tower_service::Service;
 
+/// What the paths of the native API begin with.
+const NATIVE: &str = "/concur.v1.Concur/";
+
 /// The front ends of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Fronts {
     pub(crate) clients: Option<Listeners>,
     /// For those who ask for metrics and health only.
     pub(crate) pages: Listeners,
+    /// By namespace, the level of native reads that name none.
+    pub(crate) reads: BTreeMap<String, Freshness>,
     etcd: Option<Etcd>,
     /// Finds out who asks.
     authority: Arc<Authority>,
@@ -114,6 +120,7 @@ impl Fronts {
             region: options.region().to_owned(),
             request_time_max: options.request_time_max,
             request_bytes_max: options.request_bytes_max,
+            reads: self.reads,
             elsewhere: options.elsewhere(|name| handles.contains_key(name)),
             namespaces: handles.into_iter().map(|(name, handle)| (name, Arc::new(handle) as Arc<dyn Namespace>)).collect(),
             stores,
@@ -121,7 +128,9 @@ impl Fronts {
         let traffic = self.etcd.as_ref().map(|etcd| etcd.metrics.traffic.clone()).unwrap_or_default();
         let native = Native::new(served, self.authority);
         let services = ClientServices::new(self.etcd, options, native);
-        clients.serve(listening, services, listen::client_limits(options), &traffic, closed)
+        let dispatch =
+            Dispatch::for_clients(services.clone(), options.serve.threads).map_err(io("cannot start the threads for clients"))?;
+        clients.dispatching(dispatch).serve(listening, services, listen::client_limits(options), &traffic, closed)
     }
 }
 
@@ -152,6 +161,31 @@ impl ClientServices {
         let front = |etcd| Front::new(etcd).with_rules(options.http.clone()).with_intake(intake.clone());
         Self { etcd: etcd.map(front), native, intake }
     }
+
+    fn route(&self, request: Request<Body>) -> Answering {
+        if let Some(call) = request.uri().path().strip_prefix(NATIVE) {
+            // A watch asks for as long as it is open.
+            let (streams, intake) = (call == "Watch", &self.intake);
+            return self.native.clone().call(request.map(|body| if streams { body } else { Body::new(intake.take(body)) }));
+        }
+        match &self.etcd {
+            Some(front) => front.route(request),
+            None if request.uri().path() == "/livez" => Box::pin(std::future::ready(Ok(text(StatusCode::OK, "text/plain", "ok\n")))),
+            None => Box::pin(std::future::ready(Ok(text(StatusCode::NOT_FOUND, "text/plain", "only the native API is served here\n")))),
+        }
+    }
+}
+
+impl Direct for ClientServices {
+    fn begin(&self, request: Request<Received>, responder: Responder) -> Option<Calling<'_>> {
+        match &self.etcd {
+            Some(front) if !request.uri().path().starts_with(NATIVE) => front.begin(request, responder),
+            _ => {
+                responder.spawn(self.route(request.map(Body::new)));
+                None
+            }
+        }
+    }
 }
 
 impl Service<Request<Incoming>> for ClientServices {
@@ -164,15 +198,6 @@ impl Service<Request<Incoming>> for ClientServices {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Answering {
-        if let Some(call) = request.uri().path().strip_prefix("/concur.v1.Concur/") {
-            // A watch asks for as long as it is open.
-            let (streams, intake) = (call == "Watch", self.intake.clone());
-            return self.native.call(request.map(|body| if streams { Body::new(body) } else { Body::new(intake.take(body)) }));
-        }
-        match &mut self.etcd {
-            Some(front) => front.call(request),
-            None if request.uri().path() == "/livez" => Box::pin(std::future::ready(Ok(text(StatusCode::OK, "text/plain", "ok\n")))),
-            None => Box::pin(std::future::ready(Ok(text(StatusCode::NOT_FOUND, "text/plain", "only the native API is served here\n")))),
-        }
+        self.route(request.map(Body::new))
     }
 }

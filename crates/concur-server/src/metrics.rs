@@ -312,14 +312,24 @@ impl Metrics {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        self.started[call as usize].inc();
-        let began = Instant::now();
+        let began = self.began(call);
         let answer = answer.await;
+        self.answered(call, began, &answer);
+        answer
+    }
+
+    /// Counts the start of a unary call.
+    pub(crate) fn began(&self, call: Call) -> Instant {
+        self.started[call as usize].inc();
+        Instant::now()
+    }
+
+    /// Counts how a unary call ended, and how long it took.
+    pub(crate) fn answered<T>(&self, call: Call, began: Instant, answer: &Result<T, Status>) {
         let handling =
             self.handling[call as usize].get_or_init(|| self.handling_of.get_or_create_owned(&started_labels(CALLS[call as usize])));
         handling.observe(began.elapsed().as_secs_f64());
         self.ended(call, answer.as_ref().err().map_or(Code::Ok, Status::code));
-        answer
     }
 
     /// Counts a call that is answered by a stream, and how it ended, when it does.

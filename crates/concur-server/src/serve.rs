@@ -1,8 +1,8 @@
 //! One listener that speaks HTTP/1 and gRPC over HTTP/2 on the same port.
 //!
-//! Connections are accepted by one task and served by one task each, on the runtime that called [`serve`]: a node is one
-//! thread. The first bytes of a connection say which HTTP it is. Requests go to a [`tower_service::Service`], which is what the
-//! generated gRPC services are; tonic's own server stack (balancing, layers, timeouts of its own) is not in the way.
+//! One task accepts connections, and one task serves each. The first bytes of a connection say which HTTP it is. With [`serve`], hyper speaks
+//! both on the caller's runtime and gives requests to a [`tower_service::Service`], which is what the generated gRPC services are. A listener for
+//! clients leaves only HTTP/1 to hyper: it speaks HTTP/2 on the `h2` crate (`http2`), and may spread its connections over `threads`.
 //!
 //! Everything a stranger can make the server hold is bounded by [`ServeLimits`]: connections, streams a connection, windows,
 //! frames, headers. A connection beyond the limit is told so in its own protocol, for a moment, and closed; beyond
@@ -21,13 +21,23 @@
 
 mod authority;
 mod counted;
+mod divert;
+mod exchange;
+mod gather;
 mod heads;
+mod http2;
 mod intake;
+mod limits;
 mod listener;
 mod pings;
+mod threads;
 
 pub use counted::Traffic;
+pub(crate) use divert::Divert;
+pub(crate) use exchange::{Received, Responder};
+pub(crate) use http2::{Calling, Direct};
 pub use intake::{Intake, Taken};
+pub use limits::ServeLimits;
 pub use listener::{Listener, SocketFile};
 
 use std::convert::Infallible;
@@ -40,7 +50,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use concur_tls::{ServerTls, Stream};
+use concur_tls::{ClientName, ServerTls, Stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -58,6 +68,7 @@ use authority::Readable;
 use counted::Counted;
 use heads::Heads;
 use pings::Pings;
+use threads::Threads;
 
 /// The future of an answer; what the generated services return.
 pub type Answering = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -71,63 +82,6 @@ const REFUSAL_TIME: Duration = Duration::from_secs(1);
 /// How long to wait before accepting again when the process is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What one listener lets the outside make it hold.
-#[derive(Debug, Clone)]
-pub struct ServeLimits {
-    /// Open connections.
-    pub connections_max: usize,
-    /// Requests and streams under way on one HTTP/2 connection.
-    pub streams_max: u32,
-    /// Bytes that a peer may send ahead on one stream.
-    pub stream_window_bytes: u32,
-    /// Bytes that a peer may send ahead on one connection, over all its streams.
-    pub connection_window_bytes: u32,
-    /// The largest HTTP/2 frame accepted.
-    pub frame_bytes_max: u32,
-    /// The headers of one request.
-    pub header_bytes_max: u32,
-    /// Bytes of answers buffered for one stream.
-    pub send_buffer_bytes_max: usize,
-    /// How long a client may take to connect and send its first request's headers; one of HTTP/2, its preface.
-    pub header_time_max: Duration,
-    /// How long an HTTP/1 connection may rest until the next request's headers are there.
-    pub rest_time_max: Duration,
-    /// Bytes of requests that are not whole yet, over all connections; the first 64 KiB of each are free.
-    pub unread_bytes_max: usize,
-    /// How long such a request may take to come whole.
-    pub body_time_max: Duration,
-    /// How often a silent HTTP/2 connection is asked whether it lives; zero: never.
-    pub ping_interval: Duration,
-    /// How long it may take to say so.
-    pub ping_time_max: Duration,
-    /// How far apart a client's pings must be; zero: as it likes.
-    pub ping_apart_min: Duration,
-    /// How long requests under way may take after the stop signal.
-    pub drain_time_max: Duration,
-}
-
-impl Default for ServeLimits {
-    fn default() -> Self {
-        Self {
-            connections_max: 8192,
-            streams_max: 4096,
-            stream_window_bytes: 2 << 20,
-            connection_window_bytes: 8 << 20,
-            frame_bytes_max: 64 << 10,
-            header_bytes_max: 32 << 10,
-            send_buffer_bytes_max: 1 << 20,
-            header_time_max: Duration::from_secs(10),
-            rest_time_max: Duration::from_secs(5 * 60),
-            unread_bytes_max: 256 << 20,
-            body_time_max: Duration::from_secs(30),
-            ping_interval: Duration::from_secs(2 * 60 * 60),
-            ping_time_max: Duration::from_secs(20),
-            ping_apart_min: Duration::from_secs(5),
-            drain_time_max: Duration::from_secs(5),
-        }
-    }
-}
-
 /// What is listened on.
 #[derive(Debug)]
 pub struct Socket {
@@ -139,15 +93,47 @@ pub struct Socket {
     pub traffic: Arc<Traffic>,
 }
 
+/// Who serves a listener's connections, and where. The default is hyper, on the listener's thread.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Dispatch {
+    /// Sees each connection within the limit first.
+    pub(crate) divert: Divert,
+    /// Takes the requests of HTTP/2.
+    direct: Option<Arc<dyn Direct>>,
+    threads: Arc<Threads>,
+}
+
+impl Dispatch {
+    /// Starts the threads, which end with the last listener that shares them.
+    pub(crate) fn for_clients(service: impl Direct + 'static, threads: usize) -> io::Result<Self> {
+        Ok(Self { divert: Divert::default(), direct: Some(Arc::new(service)), threads: Arc::new(Threads::start(threads)?) })
+    }
+}
+
 /// Serves connections until `stop` holds true, then drains. Returns how many connections were cut at the deadline.
 ///
 /// Must be called on a tokio runtime with time and I/O enabled. `Err` only if the listener itself fails for good.
-pub async fn serve<S>(socket: Socket, service: S, limits: ServeLimits, mut stop: watch::Receiver<bool>) -> io::Result<usize>
+pub async fn serve<S>(socket: Socket, service: S, limits: ServeLimits, stop: watch::Receiver<bool>) -> io::Result<usize>
+where
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = Answering> + Clone + Send + 'static,
+{
+    serve_with(socket, Dispatch::default(), service, limits, stop).await
+}
+
+/// The same, as `dispatch` says.
+pub(crate) async fn serve_with<S>(
+    socket: Socket,
+    dispatch: Dispatch,
+    service: S,
+    limits: ServeLimits,
+    mut stop: watch::Receiver<bool>,
+) -> io::Result<usize>
 where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = Answering> + Clone + Send + 'static,
 {
     let Socket { listener, tls, traffic } = socket;
     let builder = Arc::new(builder(&limits));
+    let limits = Arc::new(limits);
     let open = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     loop {
@@ -170,20 +156,35 @@ where
         let traffic = traffic.clone();
         let connection = Connection {
             traffic,
-            ping_apart_min: limits.ping_apart_min,
-            header_time_max: limits.header_time_max,
-            stream,
+            limits: limits.clone(),
             from,
             tls: tls.clone(),
+            divert: Divert::default(),
+            direct: None,
             builder: builder.clone(),
             stop: stop.clone(),
             _place: place,
         };
         if number < limits.connections_max {
-            tasks.spawn(connection.run(service.clone()));
+            let connection = Connection { divert: dispatch.divert.clone(), direct: dispatch.direct.clone(), ..connection };
+            let service = service.clone();
+            match dispatch.threads.next() {
+                None => tasks.spawn(connection.run(stream, service)),
+                Some(runtime) => {
+                    // A socket wakes the runtime with which it is registered.
+                    let stream = stream.into_std();
+                    let moved = async move {
+                        match stream.and_then(TcpStream::from_std) {
+                            Ok(stream) => connection.run(stream, service).await,
+                            Err(error) => tracing::warn!(%error, "a connection could not move to its thread and is closed"),
+                        }
+                    };
+                    tasks.spawn_on(moved, runtime)
+                }
+            };
         } else if number < limits.connections_max + REFUSED_CONNECTIONS_MAX {
             tasks.spawn(async move {
-                let _ = tokio::time::timeout(REFUSAL_TIME, connection.run(Refusing)).await;
+                let _ = tokio::time::timeout(REFUSAL_TIME, connection.run(stream, Refusing)).await;
             });
         }
     }
@@ -254,55 +255,65 @@ impl Drop for Place {
     }
 }
 
+/// How a connection ended.
+type Ended = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
 struct Connection {
-    stream: TcpStream,
     from: SocketAddr,
+    divert: Divert,
     tls: Option<Arc<ServerTls>>,
     traffic: Arc<Traffic>,
-    ping_apart_min: Duration,
-    header_time_max: Duration,
+    direct: Option<Arc<dyn Direct>>,
+    limits: Arc<ServeLimits>,
     builder: Arc<Builder<TokioExecutor>>,
     stop: watch::Receiver<bool>,
     _place: Place,
 }
 
 impl Connection {
-    async fn run<S>(mut self, service: S)
+    async fn run<S>(mut self, stream: TcpStream, service: S)
     where
         S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = Answering> + Clone + Send + 'static,
     {
         let (stream, name) = match self.tls {
-            None => (Stream::Plain(self.stream), None),
-            Some(tls) => match tls.accept(self.stream, self.from).await {
+            None => (Stream::Plain(stream), None),
+            Some(tls) => match tls.accept(stream, self.from).await {
                 Some(accepted) => accepted,
                 None => return,
             },
         };
-        let encrypted = matches!(stream, Stream::Tls(_));
+        let Some(stream) = self.divert.offer(stream).await else { return };
+        let client = Client { encrypted: matches!(stream, Stream::Tls(_)), name };
         let heads = Arc::<Heads>::default();
-        let said = heads.clone();
-        let service = service_fn(move |mut request: Request<Incoming>| {
-            if encrypted {
-                request.extensions_mut().insert(Encrypted);
+        let pings = Pings::new(self.limits.ping_apart_min);
+        let mut stream = Readable::new(Counted { stream, traffic: self.traffic, pings, heads: heads.clone() });
+        let serving = async {
+            let mut stop = pin!(stopped(&mut self.stop));
+            if let Some(direct) = &self.direct {
+                let is_http2 = tokio::select! {
+                    is_http2 = stream.is_http2() => is_http2?,
+                    () = &mut stop => return Ok(()),
+                };
+                if is_http2 {
+                    return http2::serve(stream, &**direct, &client, &self.limits, stop).await;
+                }
             }
-            if let Some(name) = &name {
-                request.extensions_mut().insert(name.clone());
+            let said = heads.clone();
+            let service = service_fn(move |mut request: Request<Incoming>| {
+                client.mark(&mut request);
+                said.asked();
+                service.clone().call(request)
+            });
+            let mut serving = pin!(self.builder.serve_connection(TokioIo::new(stream), service));
+            tokio::select! {
+                ended = serving.as_mut() => return ended,
+                () = stop => serving.as_mut().graceful_shutdown(),
             }
-            said.asked();
-            service.clone().call(request)
-        });
-        let counted = Counted { stream, traffic: self.traffic, pings: Pings::new(self.ping_apart_min), heads: heads.clone() };
-        let mut serving = pin!(self.builder.serve_connection(TokioIo::new(Readable::new(counted)), service));
-        let ended = tokio::select! {
-            ended = serving.as_mut() => ended,
-            () = heads.late(self.header_time_max) => {
-                tracing::debug!("a connection said nothing, or not enough, for too long");
-                return;
-            }
-            () = stopped(&mut self.stop) => {
-                serving.as_mut().graceful_shutdown();
-                serving.await
-            }
+            serving.await
+        };
+        let ended: Ended = tokio::select! {
+            ended = serving => ended,
+            () = heads.late(self.limits.header_time_max) => Err("the client said nothing, or not enough, for too long".into()),
         };
         if let Err(error) = ended {
             tracing::debug!(%error, "a connection ended early");
@@ -310,7 +321,28 @@ impl Connection {
     }
 }
 
-/// In the extensions of every request that came by TLS.
+/// What TLS says of a connection's other end.
+struct Client {
+    encrypted: bool,
+    name: Option<ClientName>,
+}
+
+impl Client {
+    fn mark<B>(&self, request: &mut Request<B>) {
+        if self.encrypted {
+            request.extensions_mut().insert(Encrypted);
+        }
+        self.identify(request);
+    }
+
+    fn identify<B>(&self, request: &mut Request<B>) {
+        if let Some(name) = &self.name {
+            request.extensions_mut().insert(name.clone());
+        }
+    }
+}
+
+/// In the extensions of every request that [`serve`] took by TLS.
 #[derive(Debug, Clone, Copy)]
 pub struct Encrypted;
 

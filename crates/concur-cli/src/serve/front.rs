@@ -26,6 +26,9 @@ pub(crate) struct FrontFlags {
     /// Connections that are open; more are refused with a reason
     #[arg(long, env = "CONCUR_MAX_CONNECTIONS", value_name = "COUNT", default_value_t = 8192)]
     max_connections: usize,
+    /// Threads that serve clients' connections, the node's own counted
+    #[arg(long, env = "CONCUR_SERVE_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub(super) threads: u16,
     /// How often a silent connection is asked whether it lives; 0s: never
     #[arg(long, env = "CONCUR_GRPC_KEEPALIVE_INTERVAL", value_parser = time, value_name = "TIME", default_value = "2h")]
     grpc_keepalive_interval: Duration,
@@ -54,6 +57,7 @@ impl FrontFlags {
             ping_interval: self.grpc_keepalive_interval,
             ping_time_max: self.grpc_keepalive_timeout,
             ping_apart_min: self.grpc_keepalive_min_time,
+            threads: self.threads.into(),
             ..ServeLimits::default()
         };
         serving.notify_interval = Some(self.watch_progress_notify_interval);

@@ -13,6 +13,7 @@ pub(super) fn fits(system: &System) -> bool {
 /// Runs every member until the process is told to stop.
 pub(super) fn run(system: &System) -> Outcome {
     process::raise_open_files();
+    process::give_memory_back();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start: {error}")))?;
     runtime.block_on(async {

@@ -44,6 +44,10 @@ impl Cluster {
         self.processes[i] = Some(Process::start(command, &self.log(i)));
     }
 
+    pub(crate) fn process(&mut self, i: usize) -> &mut Process {
+        self.processes[i].as_mut().unwrap()
+    }
+
     /// Ends a process as a crash does.
     pub(crate) fn kill(&mut self, i: usize) {
         self.processes[i] = None;

@@ -1,8 +1,8 @@
 //! Sends each request to the service that its path names.
 //!
 //! A [`Front`] is what [`serve`](crate::serve::serve) is given: gRPC calls go to the services of etcd's API and to the health
-//! check and to reflection, JSON under `/v3/` to the gateway, everything else to the pages of `pages`. It is cloned for each request, so all
-//! that it holds is shared. Whom browsers may speak for is said by [`HttpRules`]. Calls that come while the node is starting wait until it is ready,
+//! check and to reflection, JSON under `/v3/` to the gateway, everything else to the pages of `pages`. `unary` takes the frequent calls before that. Its clones
+//! share all that it holds. Whom browsers may speak for is said by [`HttpRules`]. Calls that come while the node is starting wait until it is ready,
 //! as etcd takes none before.
 
 use std::convert::Infallible;
@@ -19,6 +19,7 @@ use concur_proto::v3electionpb::election_server::ElectionServer;
 use concur_proto::v3lockpb::lock_server::LockServer;
 use http::{Request, Response};
 use hyper::body::Incoming;
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
@@ -28,7 +29,7 @@ use super::{gateway, pages};
 use crate::etcd::errors::of_a_message;
 use crate::etcd::{Etcd, Large, serve_watch};
 use crate::http_rules::HttpRules;
-use crate::serve::{Answering, Intake, is_grpc};
+use crate::serve::{Answering, Dispatch, Intake, ServeLimits, Socket, is_grpc, serve_with};
 
 /// Everything that a client listener serves.
 #[derive(Debug, Clone)]
@@ -83,6 +84,16 @@ impl Front {
         self
     }
 
+    /// Serves a socket as a node serves its clients: like [`serve`](crate::serve::serve), but on [`ServeLimits::threads`] threads, and the
+    /// frequent calls cost less.
+    pub async fn serve(self, socket: Socket, limits: ServeLimits, stop: watch::Receiver<bool>) -> std::io::Result<usize> {
+        serve_with(socket, Dispatch::for_clients(self.clone(), limits.threads)?, self, limits, stop).await
+    }
+
+    pub(super) fn etcd(&self) -> &Etcd {
+        &self.services.etcd
+    }
+
     /// The budget for requests that are not whole yet.
     pub(crate) fn intake(&self) -> &Intake {
         &self.intake
@@ -91,6 +102,27 @@ impl Front {
     /// The largest message taken from a client.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.services.etcd.message_bytes_max()
+    }
+
+    /// Answers any request.
+    pub(crate) fn route(&self, request: Request<Body>) -> Answering {
+        if is_grpc(&request) {
+            // These ask for as long as they are open.
+            let streams = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"].contains(&request.uri().path());
+            return self.rpc(request.map(|body| if streams { body } else { Body::new(self.intake.take(body)) }));
+        }
+        if let Some(answer) = self.rules.at_once(&request) {
+            return Box::pin(std::future::ready(Ok(answer)));
+        }
+        let origin = self.rules.allowed(&request);
+        let answering = match request.uri().path() {
+            path if gateway::serves(path) => gateway::answer(self.clone(), request),
+            _ => pages::answer(self.services.etcd.clone(), request),
+        };
+        match origin {
+            None => answering,
+            Some(origin) => Box::pin(async move { answering.await.map(|answer| HttpRules::allow(answer, origin)) }),
+        }
     }
 
     /// Answers a call of gRPC.
@@ -179,23 +211,6 @@ impl Service<Request<Incoming>> for Front {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Answering {
-        if is_grpc(&request) {
-            // These ask for as long as they are open.
-            let streams = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"].contains(&request.uri().path());
-            let intake = self.intake.clone();
-            return self.rpc(request.map(|body| if streams { Body::new(body) } else { Body::new(intake.take(body)) }));
-        }
-        if let Some(answer) = self.rules.at_once(&request) {
-            return Box::pin(std::future::ready(Ok(answer)));
-        }
-        let origin = self.rules.allowed(&request);
-        let answering = match request.uri().path() {
-            path if gateway::serves(path) => gateway::answer(self.clone(), request),
-            _ => pages::answer(self.services.etcd.clone(), request),
-        };
-        match origin {
-            None => answering,
-            Some(origin) => Box::pin(async move { answering.await.map(|answer| HttpRules::allow(answer, origin)) }),
-        }
+        self.route(request.map(Body::new))
     }
 }

@@ -22,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use prost_reflect::MessageDescriptor;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,7 +48,7 @@ pub(crate) fn serves(path: &str) -> bool {
 }
 
 /// Answers a request under `/v3/`.
-pub(crate) fn answer(front: Front, request: Request<Incoming>) -> Answering {
+pub(crate) fn answer(front: Front, request: Request<Body>) -> Answering {
     Box::pin(async move {
         let Some(call) = paths::find(request.uri().path()) else {
             return Ok(refusal(&Status::not_found("Not Found")));
@@ -60,7 +60,7 @@ pub(crate) fn answer(front: Front, request: Request<Incoming>) -> Answering {
     })
 }
 
-async fn serve(front: Front, call: Call, request: Request<Incoming>) -> Result<Response<Body>, Status> {
+async fn serve(front: Front, call: Call, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
     let bytes_max = front.message_bytes_max() * 2;
     let sent = if call.client_streams {
@@ -175,7 +175,7 @@ async fn json_of(kind: &MessageDescriptor, message: Bytes) -> Result<String, Sta
 }
 
 /// Reads the objects of a body, one after the other, as they come.
-async fn read_all(mut body: Incoming, input: MessageDescriptor, bytes_max: usize, to: mpsc::Sender<Result<Frame<Bytes>, Status>>) {
+async fn read_all(mut body: Body, input: MessageDescriptor, bytes_max: usize, to: mpsc::Sender<Result<Frame<Bytes>, Status>>) {
     let mut waiting = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(data) = frame.into_data() else { continue };

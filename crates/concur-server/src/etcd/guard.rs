@@ -62,7 +62,8 @@ impl Etcd {
             let deadline = deadline?;
             match shown {
                 None => Ok(Caller { deadline, asker: Asker::Nobody }),
-                Some(shown) => self.admit(call, &shown, deadline).await,
+                // Boxed, so that the future of every call stays small.
+                Some(shown) => Box::pin(self.admit(call, &shown, deadline)).await,
             }
         }
     }

@@ -26,19 +26,23 @@ impl Kv for Etcd {
     type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        self.metrics.count(Call::Range, self.do_range(request)).await
+        let (head, request) = split(request);
+        self.metrics.count(Call::Range, self.do_range(&head, request)).await
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        self.metrics.count(Call::Put, self.do_put(request)).await
+        let (head, request) = split(request);
+        self.metrics.count(Call::Put, self.do_put(&head, request)).await
     }
 
     async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        self.metrics.count(Call::DeleteRange, self.do_delete(request)).await
+        let (head, request) = split(request);
+        self.metrics.count(Call::DeleteRange, self.do_delete(&head, request)).await
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        self.metrics.count(Call::Txn, self.do_txn(request)).await
+        let (head, request) = split(request);
+        self.metrics.count(Call::Txn, self.do_txn(&head, request)).await
     }
 
     async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
@@ -51,10 +55,9 @@ impl Kv for Etcd {
 }
 
 impl Etcd {
-    async fn do_range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let caller = self.caller(Call::Range, &request).await?;
-        let wish = Wish::of(request.metadata())?;
-        let request = request.into_inner();
+    pub(super) async fn do_range(&self, head: &Request<()>, request: pb::RangeRequest) -> Result<Response<pb::RangeResponse>, Status> {
+        let caller = self.caller(Call::Range, head).await?;
+        let wish = Wish::of(head.metadata())?;
         let served = wish.as_ref().and_then(Wish::level).unwrap_or_else(|| level(request.serializable).into());
         let level = level(served != Freshness::Strong);
         convert::check_range(&request).map_err(kv_error)?;
@@ -113,40 +116,50 @@ impl Etcd {
         part.map_err(kv_error)
     }
 
-    async fn do_put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        let caller = self.caller(Call::Put, &request).await?;
-        self.write(request, &caller, async |request| match self.execute(Command::Put(convert::put(request)), &caller).await? {
-            Reply::Put(reply) => Ok(convert::put_reply(self.header(reply.revision), reply)),
-            _ => Err(unexpected()),
-        })
-        .await
+    pub(super) async fn do_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
+        let caller = self.caller(Call::Put, head).await?;
+        let wish = self.before_write(head, &caller).await?;
+        let answer = match self.execute(Command::Put(convert::put(request)), &caller).await? {
+            Reply::Put(reply) => convert::put_reply(self.header(reply.revision), reply),
+            _ => return Err(unexpected()),
+        };
+        self.after_write(wish, &caller, answer).await
     }
 
-    async fn do_delete(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let caller = self.caller(Call::DeleteRange, &request).await?;
-        self.write(request, &caller, async |request| match self.execute(Command::DeleteRange(convert::delete(request)), &caller).await? {
-            Reply::DeleteRange(reply) => Ok(convert::delete_reply(self.header(reply.revision), reply)),
-            _ => Err(unexpected()),
-        })
-        .await
-    }
-
-    /// Runs what may write, after what its client has seen and written if the metadata says what that is.
-    async fn write<Q, A>(
+    pub(super) async fn do_delete(
         &self,
-        request: Request<Q>,
-        caller: &Caller,
-        run: impl AsyncFnOnce(Q) -> Result<A, Status>,
-    ) -> Result<Response<A>, Status> {
-        let Some(wish) = Wish::of(request.metadata())? else { return run(request.into_inner()).await.map(Response::new) };
-        self.wait(&wish, Freshness::Causal, caller).await?;
-        let answer = run(request.into_inner()).await?;
-        self.covered(wish, Freshness::Strong, true, caller, Response::new(answer)).await
+        head: &Request<()>,
+        request: pb::DeleteRangeRequest,
+    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+        let caller = self.caller(Call::DeleteRange, head).await?;
+        let wish = self.before_write(head, &caller).await?;
+        let answer = match self.execute(Command::DeleteRange(convert::delete(request)), &caller).await? {
+            Reply::DeleteRange(reply) => convert::delete_reply(self.header(reply.revision), reply),
+            _ => return Err(unexpected()),
+        };
+        self.after_write(wish, &caller, answer).await
     }
 
-    async fn do_txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let caller = self.caller(Call::Txn, &request).await?;
-        self.write(request, &caller, async |request| self.run_txn(request, &caller).await).await
+    /// Waits for what the client has seen and written, if the metadata says what that is.
+    async fn before_write(&self, head: &Request<()>, caller: &Caller) -> Result<Option<Wish>, Status> {
+        let Some(wish) = Wish::of(head.metadata())? else { return Ok(None) };
+        self.wait(&wish, Freshness::Causal, caller).await?;
+        Ok(Some(wish))
+    }
+
+    /// Adds the token that covers a write, for a client that carries one.
+    async fn after_write<A>(&self, wish: Option<Wish>, caller: &Caller, answer: A) -> Result<Response<A>, Status> {
+        match wish {
+            Some(wish) => Box::pin(self.covered(wish, Freshness::Strong, true, caller, Response::new(answer))).await,
+            None => Ok(Response::new(answer)),
+        }
+    }
+
+    pub(super) async fn do_txn(&self, head: &Request<()>, request: pb::TxnRequest) -> Result<Response<pb::TxnResponse>, Status> {
+        let caller = self.caller(Call::Txn, head).await?;
+        let wish = self.before_write(head, &caller).await?;
+        let answer = self.run_txn(request, &caller).await?;
+        self.after_write(wish, &caller, answer).await
     }
 
     async fn run_txn(&self, request: pb::TxnRequest, caller: &Caller) -> Result<pb::TxnResponse, Status> {
@@ -270,6 +283,12 @@ impl Chunks {
         let each = (bytes / before.kvs.len().max(1)).max(1);
         ((self.etcd.limits.range_chunk_bytes / each).max(1) as i64).min(self.keys * 8)
     }
+}
+
+/// A request's metadata and extensions, and its message.
+fn split<Q>(request: Request<Q>) -> (Request<()>, Q) {
+    let (metadata, extensions, message) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), message)
 }
 
 fn level(serializable: bool) -> Level {

@@ -10,11 +10,12 @@
 //! applied by that time; so a token covers a little more than the answer, and never less.
 
 use super::errors::token_refused;
-use super::{Caller, Etcd, refused};
+use super::{Caller, Etcd, find_header, refused};
 use crate::handle::Tokened;
 use concur_core::{Freshness, ReadToken};
+use http::HeaderValue;
 use std::time::Instant;
-use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 const LEVEL: &str = "concur-level";
@@ -29,7 +30,7 @@ pub(super) struct Wish {
 impl Wish {
     /// Nothing for the clients that know only etcd.
     pub(super) fn of(metadata: &MetadataMap) -> Result<Option<Self>, Status> {
-        let (level, token) = (metadata.get(LEVEL), metadata.get(TOKEN));
+        let (level, token) = (find_header(metadata.as_ref(), LEVEL), find_header(metadata.as_ref(), TOKEN));
         if level.is_none() && token.is_none() {
             return Ok(None);
         }
@@ -45,7 +46,7 @@ impl Wish {
     }
 }
 
-fn read<T: std::str::FromStr>(value: &MetadataValue<Ascii>, wrong: &str) -> Result<T, Status> {
+fn read<T: std::str::FromStr>(value: &HeaderValue, wrong: &str) -> Result<T, Status> {
     let read = value.to_str().ok().and_then(|text| text.parse().ok());
     read.ok_or_else(|| Status::invalid_argument(wrong))
 }
@@ -79,7 +80,8 @@ impl Etcd {
 
     async fn tokened(&self, token: ReadToken, what: Tokened, caller: &Caller) -> Result<ReadToken, Status> {
         let left = caller.deadline.saturating_duration_since(Instant::now());
-        let answer = self.store.with_token(token, what, left).await;
+        // Boxed, so that calls without a token have small futures.
+        let answer = Box::pin(self.store.with_token(token, what, left)).await;
         answer.map(|(_, token)| token).map_err(|why| token_refused(why, |why| refused(self.store.refusal(why))))
     }
 }

@@ -30,6 +30,7 @@ pub(crate) mod pages;
 mod slices;
 mod snapshot;
 mod turns;
+mod unary;
 mod watch;
 mod wide;
 
@@ -49,6 +50,7 @@ use bytes::Bytes;
 use concur_core::{Footprint, Span, Wire};
 use concur_kv::{Answer, Asker, Command, Query, Reply, Revision};
 use concur_proto::etcdserverpb::ResponseHeader;
+use http::{HeaderMap, HeaderValue};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
@@ -123,11 +125,22 @@ impl Etcd {
             return Err(errors::REQUEST_TOO_LARGE.into());
         }
         let reply = self.store.execute(bytes, caller.deadline).await.map_err(refused)?;
+        if matches!(command, Command::Auth(_)) {
+            Box::pin(self.observe_users(caller)).await;
+        }
         match Reply::from_bytes(&reply) {
             Ok(Reply::Refused(error)) => Err(kv_error(error)),
             Ok(reply) => Ok(reply),
             Err(_) => Err(Status::internal("concur: the store's reply cannot be read")),
         }
+    }
+
+    /// Makes a change of users known to all front ends before its client hears of it. The driver does so only at the end of its turn, and
+    /// another thread may take that client's next request sooner.
+    async fn observe_users(&self, caller: &Caller) {
+        let pulse = self.store.pulse().clone();
+        // The change is applied, whether or not the node takes this read.
+        let _ = self.read(Level::Eventual, reads_all(), caller, move |kv| pulse.auth().observe(kv.auth())).await;
     }
 
     async fn ask(&self, query: Query, level: Level, caller: &Caller) -> Result<Answer, Status> {
@@ -167,7 +180,7 @@ impl Etcd {
         if wants_leader(metadata) && self.store.pulse().leader() == 0 {
             return Err(errors::NO_LEADER.into());
         }
-        let own = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
+        let own = find_header(metadata.as_ref(), "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
         let wait = own.unwrap_or(Duration::MAX).min(self.limits.request_time_max);
         Ok(Instant::now() + wait)
     }
@@ -179,9 +192,14 @@ struct Caller {
     asker: Asker,
 }
 
+/// The first header of that name. A request has so few that comparing each costs less than hashing the name.
+fn find_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
+    headers.iter().find_map(|(key, value)| (key.as_str() == name).then_some(value))
+}
+
 /// Refuses a version of the client's library that is no text.
 fn check_version(metadata: &MetadataMap) -> Result<(), Status> {
-    match metadata.get("client-api-version") {
+    match find_header(metadata.as_ref(), "client-api-version") {
         Some(version) if std::str::from_utf8(version.as_bytes()).is_err() => Err(errors::INVALID_CLIENT_API_VERSION.into()),
         _ => Ok(()),
     }
@@ -189,7 +207,7 @@ fn check_version(metadata: &MetadataMap) -> Result<(), Status> {
 
 /// Whether a request asks to be refused when no leader is known. A stream that does is ended when none has been known for a while.
 pub(crate) fn wants_leader(metadata: &MetadataMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
+    find_header(metadata.as_ref(), "hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
 /// A gRPC timeout: at most eight digits and a unit.

@@ -5,7 +5,7 @@
 
 use crate::node::error::io;
 use crate::node::{NodeError, NodeOptions};
-use crate::serve::{Answering, Listener, ServeLimits, Socket, SocketFile, Traffic, serve};
+use crate::serve::{Answering, Dispatch, Divert, Listener, ServeLimits, Socket, SocketFile, Traffic, serve_with};
 use concur_tls::{ServerTls, TlsError, host_port, is_tls};
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -38,6 +38,7 @@ const UNIX: &str = "unix:";
 #[derive(Debug, Default)]
 pub struct Listeners {
     sockets: Vec<(Bound, Option<Arc<ServerTls>>)>,
+    dispatch: Dispatch,
 }
 
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl Listeners {
             };
             sockets.push((bound.map_err(|source| NodeError::Listen { address: address.to_owned(), source })?, own));
         }
-        Ok(Self { sockets })
+        Ok(Self { sockets, dispatch: Dispatch::default() })
     }
 
     /// The ports that they listen on.
@@ -72,6 +73,17 @@ impl Listeners {
             Bound::Unix(..) => None,
         };
         self.sockets.iter().filter_map(port).collect()
+    }
+
+    /// Shows each connection to `divert` before HTTP.
+    pub(crate) fn diverting(mut self, divert: Divert) -> Self {
+        self.dispatch.divert = divert;
+        self
+    }
+
+    /// Serves connections as `dispatch` says.
+    pub(crate) fn dispatching(self, dispatch: Dispatch) -> Self {
+        Self { dispatch, ..self }
     }
 
     /// Serves each on a task of its own.
@@ -94,8 +106,9 @@ impl Listeners {
             let listener = listener.map_err(io("cannot listen"))?;
             let socket = Socket { listener, tls, traffic: traffic.clone() };
             let (service, limits, closed) = (service.clone(), limits.clone(), closed.clone());
+            let dispatch = self.dispatch.clone();
             tasks.spawn(async move {
-                if let Err(error) = serve(socket, service, limits, closed).await {
+                if let Err(error) = serve_with(socket, dispatch, service, limits, closed).await {
                     tracing::error!(%error, "a listener failed");
                 }
             });

@@ -16,7 +16,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::pings::PREFACE;
 
@@ -53,6 +53,21 @@ enum Place {
 impl<S> Readable<S> {
     pub(super) fn new(stream: S) -> Self {
         Self { stream, place: Place::Preface(0), held: BytesMut::new(), ready: BytesMut::new() }
+    }
+}
+
+impl<S: AsyncRead + Unpin> Readable<S> {
+    /// Waits until the first bytes say which HTTP this is. The next reader gets them again.
+    pub(super) async fn is_http2(&mut self) -> io::Result<bool> {
+        let (mut first, mut came) = ([0; PREFACE.len()], 0);
+        while came < first.len() && PREFACE.starts_with(&first[..came]) {
+            match self.read(&mut first[came..]).await? {
+                0 => break,
+                read => came += read,
+            }
+        }
+        self.ready.extend_from_slice(&first[..came]);
+        Ok(first == PREFACE)
     }
 }
 
@@ -327,7 +342,6 @@ fn letter(code: usize, length: u32) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::io::AsyncReadExt;
 
     /// What a block says that has no references to a table: names and texts.
     fn said(block: &[u8]) -> Vec<(usize, String)> {

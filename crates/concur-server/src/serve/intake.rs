@@ -4,9 +4,9 @@
 //! time: so neither many who begin large requests, nor some who never end them, fill the memory. What is taken is given back when the request
 //! was read.
 
-use super::ServeLimits;
+use super::limits::ServeLimits;
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,7 +16,7 @@ use tokio::time::Sleep;
 use tonic::Status;
 
 /// So much of each request is free.
-const FREE_BYTES: usize = 64 << 10;
+pub(super) const FREE_BYTES: usize = 64 << 10;
 /// The budget is counted in such units.
 const UNIT_BYTES: usize = 1 << 10;
 
@@ -41,7 +41,7 @@ impl Intake {
     }
 
     /// A request's body, within the budget.
-    pub fn take(&self, body: Incoming) -> Taken {
+    pub fn take(&self, body: tonic::body::Body) -> Taken {
         Taken { body, intake: self.clone(), came: 0, held: None, late: None }
     }
 }
@@ -49,7 +49,7 @@ impl Intake {
 /// A body that is paid for as it comes.
 #[derive(Debug)]
 pub struct Taken {
-    body: Incoming,
+    body: tonic::body::Body,
     intake: Intake,
     came: usize,
     held: Option<OwnedSemaphorePermit>,
@@ -86,8 +86,7 @@ impl Body for Taken {
                 own.came += frame.data_ref().map_or(0, Bytes::len);
                 Poll::Ready(Some(own.pay().map(|()| frame)))
             }
-            Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(Status::from_error(Box::new(error))))),
-            Poll::Ready(None) => Poll::Ready(None),
+            Poll::Ready(ended) => Poll::Ready(ended),
             Poll::Pending if own.came <= FREE_BYTES => Poll::Pending,
             Poll::Pending => {
                 let time_max = own.intake.time_max;

@@ -17,7 +17,7 @@ use concur_server::handle::{
     self, Ask, Consistency, GroupStatus, Handle, Level, MemberStatus, PENDING_COMMANDS_MAX, Pulse, Refused, Stamp,
 };
 use concur_server::metrics::{Labels, Metrics};
-use concur_server::serve::{Intake, ServeLimits, Socket, serve};
+use concur_server::serve::{Intake, ServeLimits, Socket};
 use concur_server::watch::{Hub, HubLimits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -75,7 +75,7 @@ impl Node {
         let etcd = Etcd::new(store, IDENTITY, setup.etcd, metrics).guarded_by(authority);
         let front = Front::new(etcd.clone()).with_intake(Intake::new(&setup.serve));
         let (stop, stopped) = watch::channel(false);
-        let serving = tokio::spawn(serve(Socket { listener: listener.into(), tls: None, traffic }, front, setup.serve, stopped));
+        let serving = tokio::spawn(front.serve(Socket { listener: listener.into(), tls: None, traffic }, setup.serve, stopped));
         Self { address, pulse, stop, serving, etcd }
     }
 
