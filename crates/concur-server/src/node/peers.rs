@@ -38,7 +38,7 @@ pub(crate) trait Links: Debug {
     /// Queues an envelope for a peer.
     fn send(&mut self, to: u64, urgent: bool, bytes: Bytes);
 
-    /// Lets go of what was queued; answers whether there was anything that a socket must take.
+    /// Sends the queued envelopes without blocking. Returns whether some are left for a task, which runs only when the caller yields.
     fn flush(&mut self) -> bool;
 
     /// Tells the peers how far the log is durable.

@@ -2,9 +2,12 @@
 //!
 //! Each node dials every other and sends on the stream it dialled; what it receives comes on streams that the others dialled. A
 //! stream begins with a hello on both sides: cluster, node, and which start on which disk this is. A foreign cluster, a node that is
-//! meant for somebody else, and a voter whose disk was replaced are refused, since it has forgotten what it promised. Who does not vote
+//! meant for somebody else, and a voter whose disk was replaced are refused, since it has forgotten what it promised. A learner
 //! may come with any disk. An old copy of a disk is refused whoever comes with it: [`DiskSeen`](concur_peers::DiskSeen) tells, from what is
 //! remembered of each peer (`memory`), and both sides of a stream ask it.
+//!
+//! A stream is frames on the bare connection (`framed`), which the driver writes itself. If the other side rejects their preface, as an older
+//! program or an HTTP proxy does, the node dials again and opens a gRPC stream. Each connection negotiates anew.
 //!
 //! Links may lose, and these do rather than buffer: what is sent while there is no connection is dropped, and of bulk the oldest
 //! goes when its queue is full. Urgent messages (elections, heartbeats) have a queue of their own that leaves first. Whatever waits
@@ -20,6 +23,7 @@
 mod accept;
 mod dial;
 mod distance;
+mod framed;
 mod hello;
 mod memory;
 mod outbox;
@@ -102,7 +106,7 @@ impl Links for Streams {
     }
 
     fn flush(&mut self) -> bool {
-        self.outboxes.values().fold(false, |woken, (_, outbox)| outbox.wake() | woken)
+        self.outboxes.values().fold(false, |left, (_, outbox)| outbox.flush() | left)
     }
 
     fn tell(&mut self, log_durable: u64) {

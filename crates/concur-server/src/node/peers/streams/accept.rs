@@ -1,20 +1,27 @@
-//! Accepting: the service that peers' streams come to.
+//! Accepting: admits the peers that dial this node, and reads their framed connections and gRPC streams.
 
 use super::distance::Way;
+use super::framed::{self, PING_EVERY, Reader, Tag, Writer};
 use super::hello::{Kind, MESSAGE_BYTES_MAX, REFUSED, Refusal, Shared};
 use crate::node::peers::known::{FromPeer, INBOX_MAX, Listed, Met, lock};
-use crate::serve::Answering;
+use crate::serve::{Answering, Divert};
+use bytes::{Buf, Bytes};
 use concur_core::Wire;
 use concur_proto::concur::peer::v1::peer_server::{Peer as PeerService, PeerServer};
 use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Frames, Group, Hello, PingReply, PingRequest};
+use concur_tls::Stream;
 use http::Request;
 use hyper::body::Incoming;
+use prometheus_client::metrics::counter::Counter;
+use prost::Message;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status, Streaming};
@@ -22,19 +29,39 @@ use tower_service::Service;
 
 /// How long a caller may take to say who it is.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
-/// Of how many callers it is remembered why they were refused.
+/// The node closes a framed connection that brought no byte for so many ping intervals.
+const SILENT_INTERVALS_MAX: u32 = 8;
+/// For how many callers the node remembers why it refused them.
 const REFUSALS_MAX: usize = 64;
 
 /// Serves the peers' listener.
 #[derive(Clone)]
 pub(crate) struct Acceptor {
     server: PeerServer<Accepting>,
+    accepting: Accepting,
 }
 
 impl Acceptor {
     pub(super) fn new(shared: Shared) -> Self {
         let accepting = Accepting { shared, newest: Arc::default(), refused: Arc::default() };
-        Self { server: PeerServer::new(accepting).max_decoding_message_size(MESSAGE_BYTES_MAX) }
+        Self { server: PeerServer::new(accepting.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), accepting }
+    }
+
+    /// Serves the framed connections of a listener, and leaves the others to HTTP.
+    pub(crate) fn divert(&self) -> Divert {
+        let accepting = self.accepting.clone();
+        Divert::new(move |mut stream| {
+            let accepting = accepting.clone();
+            Box::pin(async move {
+                if !timeout(HELLO_TIME_MAX, framed::is_offered(&mut stream)).await.ok()?.ok()? {
+                    return Some(stream);
+                }
+                if let Err(error) = accepting.serve_framed(stream).await {
+                    tracing::debug!(%error, "the connection of a peer ended");
+                }
+                None
+            })
+        })
     }
 }
 
@@ -61,8 +88,51 @@ struct Accepting {
     refused: Arc<Mutex<BTreeMap<u64, String>>>,
 }
 
+/// The stream of an admitted peer.
+struct Admitted {
+    node: u64,
+    stream: u64,
+    way: Way,
+    received: Counter,
+}
+
 impl Accepting {
-    /// Takes a caller up, and names its stream.
+    async fn serve_framed(&self, stream: Stream) -> io::Result<()> {
+        let (mut reader, mut writer) = timeout(HELLO_TIME_MAX, framed::open(stream, None)).await??;
+        let (Tag::HELLO, body) = timeout(HELLO_TIME_MAX, reader.next()).await?? else {
+            return Err(io::Error::other("a stream begins with a hello"));
+        };
+        let hello = Hello::decode(body)?;
+        match self.greet(&hello).await {
+            Ok(from) => {
+                answer(&mut writer, Tag::HELLO, self.shared.me.hello(hello.node).encode_to_vec().into()).await?;
+                reader.body_bytes_max = MESSAGE_BYTES_MAX;
+                self.read_framed(&from, reader, writer).await
+            }
+            Err(Refusal { kind, why }) => {
+                answer(&mut writer, Tag::REFUSAL, format!("{}\n{why}", kind.code().unwrap_or_default()).into()).await
+            }
+        }
+    }
+
+    /// Admits or refuses a caller, and tells the driver of it.
+    async fn greet(&self, hello: &Hello) -> Result<Admitted, Refusal> {
+        let (met, stream) = self.admit(hello).await.inspect_err(|refusal| {
+            if self.is_stranger(hello) {
+                let _ = self.shared.inbox.try_send(FromPeer::Stranger(hello.peer.clone()));
+            }
+            self.log_refusal(hello, &refusal.why);
+        })?;
+        let (node, shared) = (hello.node, &self.shared);
+        shared
+            .inbox
+            .send(FromPeer::Met(node, met))
+            .await
+            .map_err(|_| Refusal { kind: Kind::Caller, why: "the node is stopping".into() })?;
+        Ok(Admitted { node, stream, way: Way::new(shared.inbox.clone(), shared.distance(node)), received: shared.metrics.from(node) })
+    }
+
+    /// Checks a hello, and numbers the caller's stream.
     async fn admit(&self, hello: &Hello) -> Result<(Met, u64), Refusal> {
         if let Some(why) = &lock(&self.shared.standing).old_copy {
             return Err(Refusal { kind: Kind::Caller, why: format!("this node takes no part: {why}") });
@@ -75,21 +145,16 @@ impl Accepting {
         Ok((met, *stream))
     }
 
-    /// Tells a caller why it is refused, and the log if that is new.
-    fn refuse(&self, hello: &Hello, Refusal { kind, why }: Refusal) -> Status {
+    /// Logs a refusal, unless the caller's last one had the same reason.
+    fn log_refusal(&self, hello: &Hello, why: &String) {
         let mut refused = lock(&self.refused);
-        if refused.get(&hello.node) != Some(&why) {
+        if refused.get(&hello.node) != Some(why) {
             tracing::warn!(node = format!("{:016x}", hello.node), "a peer is refused: {why}");
             if refused.len() >= REFUSALS_MAX {
                 refused.clear();
             }
             refused.insert(hello.node, why.clone());
         }
-        let mut metadata = MetadataMap::new();
-        if let Some(code) = kind.code() {
-            metadata.insert(REFUSED, tonic::metadata::MetadataValue::from_static(code));
-        }
-        Status::with_metadata(Code::FailedPrecondition, why, metadata)
     }
 
     /// Whether somebody of this cluster calls whom no configuration known here lists: it may have come in while this node was away.
@@ -126,22 +191,73 @@ impl Accepting {
         lock(&self.newest).get(&id) == Some(&stream) && !lock(&self.shared.standing).is_silenced()
     }
 
-    async fn read(self, id: u64, stream: u64, mut frames: Streaming<Frames>, _open: mpsc::Sender<Result<Frames, Status>>) {
-        let received = self.shared.metrics.from(id);
-        let way = Way::new(self.shared.inbox.clone(), self.shared.distance(id));
+    /// Passes the envelopes of each read to the driver together, and answers pings.
+    async fn read_framed(&self, from: &Admitted, mut reader: Reader, mut writer: Writer) -> io::Result<()> {
+        let mut intervals = tokio::time::interval(PING_EVERY);
+        intervals.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut silent_intervals = 0;
+        while silent_intervals <= SILENT_INTERVALS_MAX {
+            let (mut envelopes, mut log_durable) = (Vec::new(), 0);
+            while let Some((tag, mut body)) = reader.take()? {
+                match tag {
+                    Tag::ENVELOPE => envelopes.push(body),
+                    Tag::DURABLE => log_durable = body.try_get_u64_le()?,
+                    Tag::PING => answer(&mut writer, Tag::PONG, body).await?,
+                    _ => {}
+                }
+            }
+            if !self.deliver(from, envelopes, log_durable).await {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                _ = intervals.tick() => {
+                    if silent_intervals == 0 {
+                        answer(&mut writer, Tag::RECEIVING, Bytes::new()).await?;
+                    }
+                    silent_intervals += 1;
+                }
+                filled = reader.fill() => {
+                    filled?;
+                    silent_intervals = 0;
+                }
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
+    async fn read_grpc(self, from: Admitted, mut frames: Streaming<Frames>, _open: mpsc::Sender<Result<Frames, Status>>) {
         while let Ok(Some(message)) = frames.message().await {
-            if !self.is_newest(id, stream) {
-                return;
-            }
-            if message.log_durable > 0 {
-                self.shared.memory.hear(id, message.log_durable);
-            }
-            received.inc_by(message.frames.iter().map(|frame| frame.len() as u64).sum());
-            if !message.frames.is_empty() && !way.send(FromPeer::Frames(id, message.frames)).await {
+            if !self.deliver(&from, message.frames, message.log_durable).await {
                 return;
             }
         }
     }
+
+    /// Returns whether the node still reads this stream.
+    async fn deliver(&self, from: &Admitted, envelopes: Vec<Bytes>, log_durable: u64) -> bool {
+        if !self.is_newest(from.node, from.stream) {
+            return false;
+        }
+        if log_durable > 0 {
+            self.shared.memory.hear(from.node, log_durable);
+        }
+        from.received.inc_by(envelopes.iter().map(|envelope| envelope.len() as u64).sum());
+        envelopes.is_empty() || from.way.send(FromPeer::Frames(from.node, envelopes)).await
+    }
+}
+
+/// Sends a frame to the caller. A caller that reads nothing loses its connection.
+async fn answer(writer: &mut Writer, tag: Tag, body: Bytes) -> io::Result<()> {
+    timeout(HELLO_TIME_MAX, writer.send(tag, body)).await?
+}
+
+fn status_of(Refusal { kind, why }: Refusal) -> Status {
+    let mut metadata = MetadataMap::new();
+    if let Some(code) = kind.code() {
+        metadata.insert(REFUSED, tonic::metadata::MetadataValue::from_static(code));
+    }
+    Status::with_metadata(Code::FailedPrecondition, why, metadata)
 }
 
 #[tonic::async_trait]
@@ -150,21 +266,14 @@ impl PeerService for Accepting {
 
     async fn stream(&self, request: tonic::Request<Streaming<Frames>>) -> Result<Response<Self::StreamStream>, Status> {
         let mut frames = request.into_inner();
-        let first = tokio::time::timeout(HELLO_TIME_MAX, frames.message()).await;
+        let first = timeout(HELLO_TIME_MAX, frames.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello came"))??;
         let hello = first.and_then(|first| first.hello).ok_or_else(|| Status::invalid_argument("a stream begins with a hello"))?;
-        let (met, stream) = self.admit(&hello).await.map_err(|refusal| {
-            if self.is_stranger(&hello) {
-                let _ = self.shared.inbox.try_send(FromPeer::Stranger(hello.peer.clone()));
-            }
-            self.refuse(&hello, refusal)
-        })?;
-        let id = hello.node;
-        self.shared.inbox.send(FromPeer::Met(id, met)).await.map_err(|_| Status::unavailable("the node is stopping"))?;
+        let from = self.greet(&hello).await.map_err(status_of)?;
         let (open, answers) = mpsc::channel(INBOX_MAX);
         let answer = Frames { hello: Some(self.shared.me.hello(hello.node)), ..Frames::default() };
         open.try_send(Ok(answer)).map_err(|_| Status::internal("no room for a hello"))?;
-        tokio::spawn(self.clone().read(id, stream, frames, open));
+        tokio::spawn(self.clone().read_grpc(from, frames, open));
         Ok(Response::new(ReceiverStream::new(answers)))
     }
 

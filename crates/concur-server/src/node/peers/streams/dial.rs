@@ -1,26 +1,30 @@
 //! Dialling: one task a peer, which connects, sends what waits, and connects again.
 
+use super::framed::{self, PING_EVERY, Reader, Tag};
 use super::hello::{Kind, MESSAGE_BYTES_MAX, REFUSED, Shared};
 use super::outbox::Outbox;
 use crate::metrics::ToPeer;
 use crate::node::peers::known::{FromPeer, Peer, lock};
+use bytes::Buf;
 use concur_core::Health;
-use concur_proto::concur::peer::v1::PingRequest;
 use concur_proto::concur::peer::v1::peer_client::PeerClient;
+use concur_proto::concur::peer::v1::{Hello, PingRequest};
 use concur_tls::Dialer;
 use prometheus_client::metrics::histogram::Histogram;
+use prost::Message;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::time::{MissedTickBehavior, timeout};
 use tonic::transport::{Channel, Endpoint};
+use tower_service::Service;
 
 /// How long to wait before the first new attempt, and the longest wait.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How long a connection, and the hello on it, may take.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-/// How often it is measured how far a peer is.
-const MEASURE_EVERY: Duration = Duration::from_secs(4);
-/// How soon a peer that vanished without a word is noticed.
+/// How long a peer may stay silent after a ping.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// What every task that dials knows.
@@ -60,10 +64,33 @@ impl Dial {
         }
     }
 
-    /// One connection, to its end.
+    /// Runs one connection to its end: a framed one, or a gRPC stream if the peer rejects the preface.
     async fn once(&self, peer: &Peer, outbox: &Arc<Outbox>, pause: &mut Duration, metrics: &ToPeer) -> Result<(), String> {
-        let channel =
-            tokio::time::timeout(CONNECT_TIME_MAX, connect(&self.dialer, &peer.address)).await.map_err(|_| "no answer".to_string())??;
+        let uri = concur_tls::url(&peer.address).parse::<http::Uri>().map_err(|error| error.to_string())?;
+        let connected = timeout(CONNECT_TIME_MAX, self.dialer.connector().call(uri)).await.map_err(|_| "no answer")?;
+        let stream = connected.map_err(|error| error.to_string())?.into_inner();
+        let hello = self.shared.me.hello(peer.node).encode_to_vec();
+        // Silence is no rejection: a peer that is still starting would be left with gRPC for as long as it runs.
+        let opened = timeout(CONNECT_TIME_MAX, framed::open(stream, Some(&hello))).await.map_err(|_| "no hello")?;
+        let Ok((mut reader, writer)) = opened else { return self.once_by_grpc(peer, outbox, pause, metrics).await };
+        let first = timeout(CONNECT_TIME_MAX, reader.next()).await.map_err(|_| "no hello")?;
+        let hello = match first.map_err(|error| error.to_string())? {
+            (Tag::HELLO, body) => Hello::decode(body).ok(),
+            (Tag::REFUSAL, body) => {
+                let text = String::from_utf8_lossy(&body);
+                let (code, why) = text.split_once('\n').unwrap_or(("", &text));
+                return Err(self.turned_away(peer, code, why));
+            }
+            _ => None,
+        };
+        self.admit(peer, hello).await?;
+        outbox.connect_framed(writer, metrics.sent.clone());
+        self.connected(peer, "framed", pause).await;
+        Err(tend(reader, outbox, &metrics.round_trips).await)
+    }
+
+    async fn once_by_grpc(&self, peer: &Peer, outbox: &Arc<Outbox>, pause: &mut Duration, metrics: &ToPeer) -> Result<(), String> {
+        let channel = timeout(CONNECT_TIME_MAX, connect(&self.dialer, &peer.address)).await.map_err(|_| "no answer".to_string())??;
         let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let stream = outbox.stream(self.shared.me.hello(peer.node), metrics.sent.clone());
         let greeting = async {
@@ -71,21 +98,16 @@ impl Dial {
             let first = answers.message().await?;
             Ok::<_, tonic::Status>((answers, first))
         };
-        let greeted = tokio::time::timeout(CONNECT_TIME_MAX, greeting).await.map_err(|_| "no hello".to_string())?;
-        let (mut answers, first) = greeted.map_err(|status| self.turned_away(peer, &status))?;
-        let hello = first.and_then(|frames| frames.hello).ok_or("the peer did not say who it is")?;
-        if hello.node != peer.node {
-            return Err(format!("{} was looked for at {}, and another node answers there: correct the addresses", peer.name, peer.address));
-        }
-        let met = self.shared.admit(&hello).await.map_err(|refusal| refusal.why)?;
-        lock(&self.shared.standing).refused.remove(&peer.node);
-        let _ = self.shared.inbox.send(FromPeer::Met(peer.node, met)).await;
+        let greeted = timeout(CONNECT_TIME_MAX, greeting).await.map_err(|_| "no hello".to_string())?;
+        let (mut answers, first) = greeted.map_err(|status| {
+            let code = status.metadata().get(REFUSED).and_then(|code| code.to_str().ok()).unwrap_or_default();
+            self.turned_away(peer, code, status.message())
+        })?;
+        self.admit(peer, first.and_then(|frames| frames.hello)).await?;
         outbox.connect();
-        *pause = PAUSE;
-        tracing::info!(peer = peer.name, address = peer.address, "connected to the peer");
-        let _ = self.shared.inbox.send(FromPeer::Health(peer.node, Health::Up)).await;
+        self.connected(peer, "grpc", pause).await;
         // Nothing more comes on this side: it ends when the peer, or the connection, does.
-        let mut looks = tokio::time::interval(MEASURE_EVERY);
+        let mut looks = tokio::time::interval(PING_EVERY);
         loop {
             tokio::select! {
                 answer = answers.message() => match answer {
@@ -97,21 +119,28 @@ impl Dial {
             }
         }
     }
-}
 
-/// Measures a round trip, whatever the answer is.
-async fn measure(mut client: PeerClient<Channel>, round_trips: Histogram) {
-    let began = Instant::now();
-    if tokio::time::timeout(MEASURE_EVERY, client.ping(PingRequest {})).await.is_ok() {
-        round_trips.observe(began.elapsed().as_secs_f64());
+    /// Checks the peer's answering hello, and passes it to the driver.
+    async fn admit(&self, peer: &Peer, hello: Option<Hello>) -> Result<(), String> {
+        let hello = hello.ok_or("the peer did not say who it is")?;
+        if hello.node != peer.node {
+            return Err(format!("{} was looked for at {}, and another node answers there: correct the addresses", peer.name, peer.address));
+        }
+        let met = self.shared.admit(&hello).await.map_err(|refusal| refusal.why)?;
+        lock(&self.shared.standing).refused.remove(&peer.node);
+        let _ = self.shared.inbox.send(FromPeer::Met(peer.node, met)).await;
+        Ok(())
     }
-}
 
-impl Dial {
-    /// What a peer says instead of a greeting. That it refuses this node's disk is for the whole node to know.
-    fn turned_away(&self, peer: &Peer, status: &tonic::Status) -> String {
-        let code = status.metadata().get(REFUSED).and_then(|code| code.to_str().ok()).unwrap_or_default();
-        let why = status.message().to_string();
+    async fn connected(&self, peer: &Peer, transport: &str, pause: &mut Duration) {
+        *pause = PAUSE;
+        tracing::info!(peer = peer.name, address = peer.address, transport, "connected to the peer");
+        let _ = self.shared.inbox.send(FromPeer::Health(peer.node, Health::Up)).await;
+    }
+
+    /// Returns the reason of a refusal. If the peer refuses this node's disk, records that for the driver.
+    fn turned_away(&self, peer: &Peer, code: &str, why: &str) -> String {
+        let why = why.to_owned();
         let mut standing = lock(&self.shared.standing);
         let known = match Kind::of(code) {
             Kind::Caller => return why,
@@ -122,6 +151,45 @@ impl Dial {
             tracing::error!(peer = peer.name, "the disk of this node is refused: {why}");
         }
         why
+    }
+}
+
+/// Pings on a framed connection and writes what flushes left over. Returns why the connection ended.
+async fn tend(mut reader: Reader, outbox: &Outbox, round_trips: &Histogram) -> String {
+    let began = Instant::now();
+    let mut pings = tokio::time::interval(PING_EVERY);
+    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut answer_by = None;
+    loop {
+        tokio::select! {
+            // An answer that came while this process was stalled counts before the deadline does.
+            biased;
+            error = poll_fn(|cx| outbox.poll_broken(cx)) => return error.to_string(),
+            frame = reader.next() => match frame {
+                Ok((tag, mut body)) => {
+                    answer_by = None;
+                    if let (Tag::PONG, Ok(sent_us)) = (tag, body.try_get_u64_le()) {
+                        round_trips.observe(began.elapsed().saturating_sub(Duration::from_micros(sent_us)).as_secs_f64());
+                    }
+                }
+                Err(error) => return error.to_string(),
+            },
+            _ = pings.tick() => {
+                outbox.ping(began.elapsed().as_micros() as u64);
+                answer_by.get_or_insert(Instant::now() + SILENCE);
+            }
+            () = tokio::time::sleep_until(answer_by.unwrap_or(began).into()), if answer_by.is_some() => {
+                return format!("the peer answered no ping within {} s", SILENCE.as_secs());
+            }
+        }
+    }
+}
+
+/// Measures a round trip, whatever the answer is.
+async fn measure(mut client: PeerClient<Channel>, round_trips: Histogram) {
+    let began = Instant::now();
+    if timeout(PING_EVERY, client.ping(PingRequest {})).await.is_ok() {
+        round_trips.observe(began.elapsed().as_secs_f64());
     }
 }
 

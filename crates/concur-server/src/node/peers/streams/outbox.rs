@@ -1,12 +1,17 @@
-//! What waits to be sent on one stream.
+//! The queues of envelopes for one peer.
+//!
+//! On a framed connection the driver writes the socket when it flushes, and the dialling task writes only what the socket did not take at once.
+//! A gRPC stream takes everything from the queues in its own task.
 
+use super::framed::{Tag, Writer};
 use bytes::Bytes;
 use concur_proto::concur::peer::v1::{Frames, Hello};
 use prometheus_client::metrics::counter::Counter;
 use std::collections::VecDeque;
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use tokio_stream::Stream;
 
 /// Messages of each kind that may wait.
@@ -30,12 +35,28 @@ struct Queues {
     /// The stream that takes from here; older ones end. 0: none.
     stream: u64,
     streams: u64,
+    /// Wakes the task that writes.
     waker: Option<Waker>,
+    framed: Option<Framed>,
+    /// The error that a flush met, for the dialling task.
+    failed: Option<io::Error>,
     /// How far this node's log is known to be durable.
     log_durable: u64,
-    /// Something was pushed since the last wake.
+    /// Something was pushed since the last flush.
     fresh: bool,
     closed: bool,
+}
+
+/// The sending side of a framed connection.
+#[derive(Debug)]
+struct Framed {
+    writer: Writer,
+    /// The durable position that this connection carried last.
+    told: u64,
+    /// The body of the ping that leaves next.
+    ping: Option<u64>,
+    /// Counts the bytes of envelopes.
+    sent: Counter,
 }
 
 impl Outbox {
@@ -64,7 +85,7 @@ impl Outbox {
         }
     }
 
-    /// Has the peer told how far this node's log is durable.
+    /// Tells the peer how far this node's log is durable.
     pub(super) fn tell(&self, log_durable: u64) {
         let mut queues = self.queues();
         queues.log_durable = log_durable;
@@ -73,19 +94,58 @@ impl Outbox {
         }
     }
 
-    /// Wakes the stream if something was pushed.
-    pub(super) fn wake(&self) -> bool {
+    /// Writes to a framed connection without blocking, or wakes the gRPC stream. Returns whether envelopes are left for the task.
+    pub(super) fn flush(&self) -> bool {
         let mut queues = self.queues();
         if !std::mem::take(&mut queues.fresh) {
             return false;
         }
-        if let Some(waker) = queues.waker.take() {
+        // Without a waker the task is about to run.
+        let Some(waker) = queues.waker.take() else { return true };
+        if queues.framed.is_none() {
             waker.wake();
+            return true;
         }
-        true
+        // With the task's waker, a full socket wakes the task when it has room again.
+        match queues.poll_write(&mut Context::from_waker(&waker)) {
+            Poll::Ready(Err(error)) => {
+                queues.failed = Some(error);
+                waker.wake();
+                true
+            }
+            written => {
+                queues.waker = Some(waker);
+                written.is_pending()
+            }
+        }
     }
 
-    /// A stream that takes from here once it is [connected](Outbox::connect).
+    /// Sends the envelopes that are pushed from here on to a framed connection.
+    pub(super) fn connect_framed(&self, writer: Writer, sent: Counter) {
+        let mut queues = self.queues();
+        queues.streams += 1;
+        queues.stream = queues.streams;
+        queues.framed = Some(Framed { writer, told: 0, ping: None, sent });
+    }
+
+    /// Queues a ping ahead of the envelopes, for the next [`poll_broken`](Outbox::poll_broken).
+    pub(super) fn ping(&self, body: u64) {
+        if let Some(framed) = &mut self.queues().framed {
+            framed.ping = Some(body);
+        }
+    }
+
+    /// Writes what flushes left over. Ready when the framed connection fails or the outbox closes.
+    pub(super) fn poll_broken(&self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        let mut queues = self.queues();
+        if let Some(error) = queues.failed.take() {
+            return Poll::Ready(error);
+        }
+        queues.waker = Some(cx.waker().clone());
+        ready!(queues.poll_write(cx)).err().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// A gRPC stream that takes from here once it is [connected](Outbox::connect).
     pub(super) fn stream(self: &Arc<Self>, hello: Hello, sent: Counter) -> Outgoing {
         let mut queues = self.queues();
         queues.streams += 1;
@@ -102,6 +162,8 @@ impl Outbox {
     pub(super) fn disconnect(&self) {
         let mut queues = self.queues();
         queues.stream = 0;
+        queues.framed = None;
+        queues.failed = None;
         queues.urgent.clear();
         queues.bulk.clear();
         queues.bulk_bytes = 0;
@@ -121,7 +183,7 @@ impl Outbox {
     }
 }
 
-/// The stream of messages to one peer.
+/// The gRPC stream of messages to one peer.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     outbox: Arc<Outbox>,
@@ -159,8 +221,42 @@ impl Stream for Outgoing {
 }
 
 impl Queues {
+    /// Writes about [`MESSAGE_BYTES`] to the framed connection. Ready when nothing is left.
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(mut framed) = self.framed.take().filter(|_| !self.closed) else {
+            return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
+        };
+        // Envelopes stay in the queues while the socket is full: there they are bounded, and urgent ones overtake.
+        if framed.writer.is_empty() {
+            let number = |number: u64| Bytes::copy_from_slice(&number.to_le_bytes());
+            if let Some(ping) = framed.ping.take() {
+                framed.writer.push(Tag::PING, number(ping));
+            }
+            if framed.told != self.log_durable {
+                framed.told = self.log_durable;
+                framed.writer.push(Tag::DURABLE, number(framed.told));
+            }
+            let bytes = self.take_each(|envelope| framed.writer.push(Tag::ENVELOPE, envelope));
+            framed.sent.inc_by(bytes as u64);
+        }
+        let framed = self.framed.insert(framed);
+        ready!(framed.writer.poll_write(cx))?;
+        if self.urgent.is_empty() && self.bulk.is_empty() && framed.ping.is_none() && framed.told == self.log_durable {
+            return Poll::Ready(Ok(()));
+        }
+        // The task writes the rest, so a snapshot does not hold the thread.
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
     fn take(&mut self) -> Vec<Bytes> {
-        let mut frames: Vec<Bytes> = Vec::with_capacity(self.urgent.len() + self.bulk.len().min(16));
+        let mut frames = Vec::with_capacity(self.urgent.len() + self.bulk.len().min(16));
+        self.take_each(|frame| frames.push(frame));
+        frames
+    }
+
+    /// Hands out the envelopes of one message, urgent ones first. Returns their bytes.
+    fn take_each(&mut self, mut each: impl FnMut(Bytes)) -> usize {
         let mut bytes = 0;
         while bytes < MESSAGE_BYTES {
             let next = self.urgent.pop_front().or_else(|| {
@@ -170,9 +266,9 @@ impl Queues {
             });
             let Some(frame) = next else { break };
             bytes += frame.len();
-            frames.push(frame);
+            each(frame);
         }
-        frames
+        bytes
     }
 }
 
