@@ -171,6 +171,16 @@ impl Cluster {
         Ok(began.elapsed())
     }
 
+    /// Kills all nodes, starts them again, and waits until each acknowledges a put.
+    pub(crate) fn restart_all(&mut self, start: Start) -> Result<(), BenchError> {
+        self.end_nodes();
+        for Node { entry, .. } in std::mem::take(&mut self.nodes) {
+            self.nodes.push(Node::start(start, self.nodes.len(), entry)?);
+            self.renew_guard()?;
+        }
+        (0..self.nodes.len()).try_for_each(|place| self.wait_for(place, CHANGED_WITHIN))
+    }
+
     /// Runs so many processes beside the nodes that want a core each.
     pub(crate) fn keep_busy(&mut self, processes: usize) -> Result<(), BenchError> {
         self.end_guard();

@@ -3,15 +3,17 @@
 //! It speaks etcd's v3 API, so it drives any server of that API, ours or a real etcd. A run is a closed loop (a fixed number of clients, each
 //! with one operation at a time) or an open one (a fixed number of operations a second, with latency counted from the moment at which each was
 //! due). It reports throughput, percentiles, failures by kind and, if it is told the servers' processes, their CPU time for each operation and
-//! their memory. [`CompareArgs`], [`ScaleArgs`] and [`PausesArgs`] describe the larger commands, which start
+//! their memory. [`CompareArgs`], [`ScaleArgs`], [`LargeArgs`] and [`PausesArgs`] describe the larger commands, which start
 //! clusters of both systems themselves and print the tables of `docs/benchmarks.md`.
 //!
 //! What is not here: correctness. A wrong answer counts as an answer; the simulator and the checkers look for those.
 
 mod args;
+mod bulk;
 mod cluster;
 mod compare;
 mod error;
+mod large;
 mod load;
 mod measure;
 mod metronome;
@@ -30,7 +32,7 @@ mod workload;
 use std::io::Write;
 use std::path::Path;
 
-pub use args::{BenchArgs, BenchCommand, CompareArgs, LoadArgs, Output, PausesArgs, ProgramArgs, RegionsArgs, ScaleArgs};
+pub use args::{BenchArgs, BenchCommand, CompareArgs, LargeArgs, LoadArgs, Output, PausesArgs, ProgramArgs, RegionsArgs, ScaleArgs};
 pub use compare::{Case, CaseResult, Comparison, ErrorCount, Machine, Placement, Syncs, SystemUsed};
 pub use error::BenchError;
 pub use measure::{Latency, LoadReport};
@@ -54,6 +56,7 @@ pub fn run(args: BenchArgs) -> i32 {
         Some(BenchCommand::Scale(scale)) => run_scale(scale),
         Some(BenchCommand::Pauses(pauses)) => run_pauses(pauses),
         Some(BenchCommand::Regions(regions)) => run_regions(regions),
+        Some(BenchCommand::Large(large)) => run_large(large),
         None => run_load(&args.load),
     };
     match outcome {
@@ -82,7 +85,7 @@ fn run_load(args: &LoadArgs) -> Result<(), BenchError> {
 }
 
 fn run_compare(args: &CompareArgs) -> Result<(), BenchError> {
-    report(&compare(args)?, print::comparison, args.json_file.as_deref(), args.output)
+    report(&compare::run(args, say)?, print::pairings, args.json_file.as_deref(), args.output)
 }
 
 fn run_scale(args: &ScaleArgs) -> Result<(), BenchError> {
@@ -95,6 +98,10 @@ fn run_pauses(args: &PausesArgs) -> Result<(), BenchError> {
 
 fn run_regions(args: &RegionsArgs) -> Result<(), BenchError> {
     report(&regions::run(args, say)?, print::regions, args.json_file.as_deref(), args.output)
+}
+
+fn run_large(args: &LargeArgs) -> Result<(), BenchError> {
+    report(&large::run(args, say)?, print::large, args.json_file.as_deref(), args.output)
 }
 
 /// Writes a report of a larger measurement where it is wanted.
@@ -113,9 +120,9 @@ pub fn measure(args: &LoadArgs) -> Result<LoadReport, BenchError> {
     load::run(&plan(args)?)
 }
 
-/// A whole comparison with etcd; how far it is goes to standard error.
+/// Runs a whole comparison, and returns the closed loops of the first strategy beside the fastest etcd. Progress goes to standard error.
 pub fn compare(args: &CompareArgs) -> Result<Comparison, BenchError> {
-    compare::run(args, say)
+    compare::run(args, say).map(|pairings| pairings.first.closed_loop)
 }
 
 fn plan(args: &LoadArgs) -> Result<load::Plan, BenchError> {
@@ -228,6 +235,7 @@ mod tests {
             "compare --rounds 0",
             "pauses --alone --etcd /bin/etcd",
             "pauses --rate 0",
+            "large --nodes 2",
         ];
         for line in wrong {
             assert!(parse(line).is_err(), "{line}");

@@ -13,12 +13,11 @@ use tokio::sync::oneshot;
 
 use crate::cluster::{Cluster, NODES, Start, System};
 use crate::compare::{concur, durable_filesystem, etcd, in_own_directory};
-use crate::load::{self, Plan, Until};
 use crate::measure::Latency;
-use crate::pace::{CALL_WITHIN, Pace, Paced, Seen, channels};
+use crate::pace::{Pace, Paced, Seen, channels};
 use crate::text::grouped;
-use crate::workload::Workload;
-use crate::{BenchError, Machine, PausesArgs, SystemUsed};
+use crate::workload::{Shape, Workload};
+use crate::{BenchError, Machine, PausesArgs, SystemUsed, bulk, load};
 
 /// What keys begin with.
 const PREFIX: &str = "pauses/";
@@ -87,10 +86,10 @@ fn run_in(args: &PausesArgs, dir: &Path, say: &mut impl FnMut(&str)) -> Result<P
 fn turn(args: &PausesArgs, system: &System, dir: &Path, say: &mut impl FnMut(&str)) -> Result<Paused, BenchError> {
     let start = Start { system, dir, traced: false, keep: args.keep, apart: &[] };
     let mut turn = Turn { args, start, cluster: Cluster::start(start)?, busy: 0, moments: Vec::new(), say };
-    load::fill(&plan(args, &turn.cluster))?;
+    bulk::write(&turn.cluster.endpoints(), &Shape::new(Workload::Put, 0.0, PREFIX, args.keys, args.value_bytes, 1), args.keys)?;
     (turn.say)(&format!("{} · {} keys are there", system.name, grouped(args.keys)));
     turn.machine_with(0, args.steady)?;
-    if args.busy > 0 {
+    if args.busy > 0 && !args.steady_only {
         turn.machine_with(usize::from(args.busy), args.steady.min(BUSY_STEADY_MAX))?;
     }
     Ok(Paused { system: SystemUsed::of(system), moments: turn.moments })
@@ -115,6 +114,9 @@ impl<S: FnMut(&str)> Turn<'_, S> {
             std::thread::sleep(steady);
             Ok(steady)
         })?;
+        if self.args.steady_only {
+            return Ok(());
+        }
         let start = self.start;
         self.moment("a member joins", None, |cluster| cluster.join(start))?;
         self.cluster.leave()?;
@@ -163,27 +165,5 @@ impl<S: FnMut(&str)> Turn<'_, S> {
         ));
         self.moments.push(Moment { what: what.into(), busy: self.busy, took_seconds: took.as_secs_f64(), latency, errors });
         Ok(())
-    }
-}
-
-fn plan(args: &PausesArgs, cluster: &Cluster) -> Plan {
-    Plan {
-        endpoints: cluster.endpoints(),
-        clients: 1,
-        connections: 1,
-        threads: 1,
-        workload: Workload::Put,
-        read_ratio: 0.0,
-        value_bytes: args.value_bytes,
-        keys: args.keys,
-        key_prefix: PREFIX.into(),
-        seed: 1,
-        until: Until::Operations(1),
-        warm_up: Duration::ZERO,
-        rate: None,
-        timeout: CALL_WITHIN,
-        server_pids: Vec::new(),
-        fill: true,
-        progress: false,
     }
 }

@@ -1,6 +1,7 @@
 //! Reports as text: a run for the terminal, a comparison as a Markdown table.
 
-use crate::compare::{CaseResult, Comparison, Machine, Placement, SystemUsed};
+use crate::compare::{CaseResult, Comparison, Machine, OPEN_LOOP_SHARE, Pairing, Pairings, Placement, SystemUsed};
+use crate::large::{self, Large};
 use crate::measure::{Latency, LoadReport};
 use crate::pauses::{Moment, Pauses};
 use crate::ratios::Paired;
@@ -12,6 +13,7 @@ use std::fmt::Write;
 
 /// Fewer rounds than this are not enough to publish.
 const ROUNDS_PUBLISHED: usize = 5;
+const THREE_NODES: &str = "three durable nodes";
 
 /// A run, a few lines.
 pub(crate) fn load(report: &LoadReport) -> String {
@@ -90,8 +92,12 @@ fn time(us: f64) -> String {
     }
 }
 
-/// A comparison as Markdown.
-pub(crate) fn comparison(comparison: &Comparison) -> String {
+/// A comparison as Markdown, with one table for each pair of systems.
+pub(crate) fn pairings(pairings: &Pairings) -> String {
+    std::iter::once(&pairings.first).chain(&pairings.others).map(pairing).collect::<Vec<_>>().join("\n")
+}
+
+fn pairing(Pairing { closed_loop: comparison, open_loop }: &Pairing) -> String {
     let (ours, theirs) = (&comparison.ours, &comparison.theirs);
     let machine = &comparison.machine;
     let mut text = String::new();
@@ -121,9 +127,14 @@ pub(crate) fn comparison(comparison: &Comparison) -> String {
     );
     _ = writeln!(text, "| workload | clients | operations/s | p50 | p99 | server CPU an operation | resident a node |");
     _ = writeln!(text, "| --- | --- | --- | --- | --- | --- | --- |");
-    for case in &comparison.cases {
+    for case in comparison.cases.iter().chain(open_loop) {
         _ = writeln!(text, "{}", row(case));
     }
+    _ = writeln!(
+        text,
+        "\nAn open loop offers {:.0} % of the peak of the fastest etcd, or of the rival where no etcd ran.",
+        100.0 * OPEN_LOOP_SHARE
+    );
     if let Some(syncs) = &comparison.syncs {
         _ = writeln!(text, "\nDisk synchronisations in an extra traced run, 64 clients putting:\n");
         _ = writeln!(text, "| system | puts | fsync + fdatasync, three nodes | puts a synchronisation | median synchronisation |");
@@ -131,14 +142,14 @@ pub(crate) fn comparison(comparison: &Comparison) -> String {
         _ = writeln!(text, "{}", sync_row(&ours.name, &syncs.ours));
         _ = writeln!(text, "{}", sync_row(&theirs.name, &syncs.theirs));
     }
-    notes(&mut text, comparison);
+    notes(&mut text, comparison, open_loop);
     text
 }
 
 /// What many of everything cost, as Markdown.
 pub(crate) fn scaling(scaling: &Scaling) -> String {
     let (ours, theirs) = (&scaling.ours, &scaling.theirs);
-    let mut text = setting(&scaling.machine, &ours.system, Some(&theirs.system));
+    let mut text = setting(&scaling.machine, THREE_NODES, &ours.system, Some(&theirs.system));
     _ = writeln!(
         text,
         "One run, in this order on one cluster; {}-byte values; windows of {} s with {} puts a second unless the row says otherwise. A cell is {} / {}.\n",
@@ -169,7 +180,7 @@ pub(crate) fn scaling(scaling: &Scaling) -> String {
 /// How long writes waited, as Markdown.
 pub(crate) fn pauses(pauses: &Pauses) -> String {
     let (ours, theirs) = (&pauses.ours, pauses.theirs.as_ref());
-    let mut text = setting(&pauses.machine, &ours.system, theirs.map(|theirs| &theirs.system));
+    let mut text = setting(&pauses.machine, THREE_NODES, &ours.system, theirs.map(|theirs| &theirs.system));
     let cell = theirs.map_or(String::new(), |theirs| format!(" A cell is {} / {}.", ours.system.name, theirs.system.name));
     let (keys, value_bytes, rate) = (grouped(pauses.keys), pauses.value_bytes, grouped(pauses.rate as u64));
     _ = writeln!(text, "{keys} keys with {value_bytes}-byte values, put again {rate} times a second.{cell}\n");
@@ -189,6 +200,31 @@ pub(crate) fn pauses(pauses: &Pauses) -> String {
             both(&|moment| grouped(moment.errors)),
         ];
         _ = writeln!(text, "| {} | {} | {} |", ours.what, ours.busy, cells.join(" | "));
+    }
+    text
+}
+
+/// The steps of a large store, as Markdown.
+pub(crate) fn large(large: &Large) -> String {
+    let (ours, theirs) = (&large.ours, large.theirs.as_ref());
+    let mut text = setting(&large.machine, &counted(large.nodes, "durable node"), &ours.system, theirs.map(|theirs| &theirs.system));
+    let cell = theirs.map_or(String::new(), |theirs| format!(" A cell is {} / {}.", ours.system.name, theirs.system.name));
+    _ = writeln!(text, "One run; {}-byte values; memory and disk of the node that takes most.{cell}\n", large.value_bytes);
+    _ = writeln!(text, "| step | took | p50 | p99 | peak resident | resident after, without mapped files | on disk | errors |");
+    _ = writeln!(text, "|{}", " --- |".repeat(8));
+    for (place, ours) in ours.steps.iter().enumerate() {
+        let steps = [Some(ours), theirs.and_then(|theirs| theirs.steps.get(place))];
+        let both = |show: fn(&large::Step) -> Option<String>| steps.into_iter().flatten().filter_map(show).collect::<Vec<_>>().join(" / ");
+        let cells = [
+            both(|step| Some(format!("{:.1} s", step.took_seconds))),
+            both(|step| step.latency.map(|latency| time(latency.p50_us))),
+            both(|step| step.latency.map(|latency| time(latency.p99_us))),
+            both(|step| Some(format!("{:.0} MiB", step.peak_resident_mib))),
+            both(|step| Some(format!("{:.0} MiB", step.anonymous_mib))),
+            both(|step| Some(format!("{:.0} MiB", step.disk_mib))),
+            both(|step| Some(grouped(step.errors))),
+        ];
+        _ = writeln!(text, "| {} | {} |", ours.what, cells.join(" | "));
     }
     text
 }
@@ -224,21 +260,21 @@ pub(crate) fn regions(regions: &Regions) -> String {
 }
 
 /// What was measured, and where.
-fn setting(machine: &Machine, ours: &SystemUsed, theirs: Option<&SystemUsed>) -> String {
+fn setting(machine: &Machine, nodes: &str, ours: &SystemUsed, theirs: Option<&SystemUsed>) -> String {
     let beside = theirs.map_or(String::new(), |theirs| format!(" beside {} {}", theirs.name, theirs.version));
     let (processor, cores, kernel, filesystem) = (&machine.processor, counted(machine.cores, "core"), &machine.kernel, &machine.filesystem);
-    let nodes = if theirs.is_some() { "three durable nodes each" } else { "three durable nodes" };
+    let each = if theirs.is_some() { " each" } else { "" };
     format!(
-        "{} {}{beside}, {nodes}, on one machine with the load generator on it: {processor}, {cores}, Linux {kernel}, data on {filesystem}.\n",
+        "{} {}{beside}, {nodes}{each}, on one machine with the load generator on it: {processor}, {cores}, Linux {kernel}, data on {filesystem}.\n",
         ours.name, ours.version
     )
 }
 
-fn notes(text: &mut String, comparison: &Comparison) {
+fn notes(text: &mut String, comparison: &Comparison, open_loop: &[CaseResult]) {
     if comparison.rounds < ROUNDS_PUBLISHED {
         _ = writeln!(text, "\nFewer than {ROUNDS_PUBLISHED} rounds: a look, not a result.");
     }
-    for case in comparison.cases.iter().filter(|case| case.errors.ours + case.errors.theirs > 0) {
+    for case in comparison.cases.iter().chain(open_loop).filter(|case| case.errors.ours + case.errors.theirs > 0) {
         let (name, clients) = (case.case.workload.name(), case.case.clients);
         _ = writeln!(text, "\nErrors at {name}, {clients} clients: {} and {}.", case.errors.ours, case.errors.theirs);
     }
@@ -268,7 +304,11 @@ fn row(result: &CaseResult) -> String {
         cell(&result.server_cpu_us_per_op, |us| format!("{us:.1} µs")),
         cell(&result.resident_mib, |mib| format!("{mib:.0} MiB")),
     ];
-    format!("| {} | {}{place} | {} |", result.case.workload.name(), result.case.clients, cells.join(" | "))
+    let clients = match result.ours.first().and_then(|report| report.rate) {
+        Some(rate) => format!("open loop, {}/s", grouped(rate as u64)),
+        None => format!("{}{place}", result.case.clients),
+    };
+    format!("| {} | {clients} | {} |", result.case.workload.name(), cells.join(" | "))
 }
 
 fn cell(paired: &Option<Paired>, show: impl Fn(f64) -> String) -> String {

@@ -5,19 +5,9 @@
 
 use serde::Serialize;
 
-/// One of the two systems.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Side {
-    /// Concur.
-    Ours,
-    /// What it is measured against.
-    Theirs,
-}
-
-/// Whose turn comes first and second in a round, counted from 0.
-pub(crate) fn order(round: usize) -> [Side; 2] {
-    if round.is_multiple_of(2) { [Side::Ours, Side::Theirs] } else { [Side::Theirs, Side::Ours] }
+/// The order in which the systems take their turns in a round; both are counted from 0.
+pub(crate) fn order(round: usize, systems: usize) -> impl Iterator<Item = usize> {
+    (0..systems).map(move |at| if round.is_multiple_of(2) { at } else { systems - 1 - at })
 }
 
 /// A measured figure of both systems over all rounds, and its ratio.
@@ -66,8 +56,8 @@ mod tests {
 
     #[test]
     fn turns_alternate_so_that_neither_system_always_goes_first() {
-        let turns: Vec<Side> = (0..4).flat_map(order).collect();
-        assert_eq!(turns, [Side::Ours, Side::Theirs, Side::Theirs, Side::Ours, Side::Ours, Side::Theirs, Side::Theirs, Side::Ours]);
+        let turns: Vec<usize> = (0..3).flat_map(|round| order(round, 3)).collect();
+        assert_eq!(turns, [0, 1, 2, 2, 1, 0, 0, 1, 2]);
     }
 
     #[test]

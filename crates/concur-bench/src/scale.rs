@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, Start, System};
-use crate::compare::{CONNECTIONS_MAX, durable_filesystem, in_own_directory, systems};
+use crate::compare::{CONNECTIONS_MAX, concur, durable_filesystem, etcd, in_own_directory};
 use crate::load::{self, Plan, Until};
 use crate::measure::{Latency, histogram};
 use crate::pace::{CALL_WITHIN, Pace, Paced, Seen, channels, record};
@@ -89,7 +89,7 @@ pub(crate) fn run(args: &ScaleArgs, mut say: impl FnMut(&str)) -> Result<Scaling
 
 fn run_in(args: &ScaleArgs, dir: &Path, say: &mut impl FnMut(&str)) -> Result<Scaling, BenchError> {
     let filesystem = durable_filesystem(dir)?;
-    let (ours, theirs) = systems(&args.programs, false)?;
+    let (ours, theirs) = (concur(&args.programs)?, etcd(&args.programs)?);
     let mut turn = |system: &System| turn(args, system, &dir.join(&system.name), say);
     let (ours, theirs) = (turn(&ours)?, turn(&theirs)?);
     let machine = Machine::here(filesystem);
@@ -230,7 +230,7 @@ async fn drain(args: &ScaleArgs, channels: &[Channel], due: Instant) -> Result<S
 }
 
 /// What the files under a directory take; what goes away meanwhile takes nothing.
-fn bytes_under(dir: &Path) -> u64 {
+pub(crate) fn bytes_under(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let of = |entry: fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => bytes_under(&entry.path()),

@@ -60,6 +60,18 @@ pub(crate) fn resident_mib(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
     pids.iter().map(|pid| read(*pid, "status", |text| resident_kib(text).map(|kib| kib as f64 / 1024.0))).collect()
 }
 
+/// Makes the kernel count the peak resident memory of each process from here on.
+pub(crate) fn reset_peaks(pids: &[u32]) -> Result<(), BenchError> {
+    pids.iter().map(|pid| format!("/proc/{pid}/clear_refs")).try_for_each(|path| {
+        fs::write(&path, "5").map_err(|error| BenchError::Failed(format!("the peak memory of a step cannot be measured: {path}: {error}")))
+    })
+}
+
+/// The largest value among the processes of a line of `/proc/PID/status`.
+pub(crate) fn largest_mib(pids: &[u32], label: &str) -> Result<f64, BenchError> {
+    pids.iter().try_fold(0.0, |largest, pid| Ok(f64::max(largest, read(*pid, "status", |text| kib(text, label))? as f64 / 1024.0)))
+}
+
 /// The processes whose program has that name.
 pub(crate) fn pids_named(name: &str) -> Result<Vec<u32>, BenchError> {
     let entries = fs::read_dir("/proc").map_err(|error| BenchError::Failed(format!("/proc cannot be read: {error}")))?;
@@ -94,7 +106,11 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
 }
 
 fn resident_kib(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    kib(status, "VmRSS:")
+}
+
+fn kib(status: &str, label: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(label))?;
     line.trim().strip_suffix("kB")?.trim().parse().ok()
 }
 

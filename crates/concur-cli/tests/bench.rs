@@ -1,0 +1,40 @@
+//! The measurements that start clusters themselves, at tiny sizes and with this program as the rival. No figure is asserted.
+
+use serde_json::Value;
+use std::process::Command;
+
+const CONCUR: &str = env!("CARGO_BIN_EXE_concur");
+
+fn bench(line: &str) -> Value {
+    let mut command = Command::new(CONCUR);
+    command.arg("bench").args(line.split(' ')).args(["--against", CONCUR, "-o", "json", "--dir", env!("CARGO_TARGET_TMPDIR")]);
+    let output = command.env("CONCUR_LOG_SEGMENT_BYTES", "4MiB").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+#[test]
+fn compare_pairs_strategies_and_paces_the_open_loop_by_the_rival() {
+    let report = bench("compare --strategy raft,multipaxos --rounds 1 -c 3 -d 300ms --warm-up 0s --no-syncs");
+    let names = |pairing: &Value| ["ours", "theirs"].map(|side| pairing[side]["name"].clone());
+    assert_eq!(names(&report), ["Concur (raft)", "Concur (rival)"]);
+    assert_eq!(names(&report["others"][0]), ["Concur (multipaxos)", "Concur (raft)"]);
+    let peak = report["cases"][0]["theirs"][0]["throughput"].as_f64().unwrap();
+    let rate = report["open_loop"][0]["ours"][0]["rate"].as_f64().unwrap();
+    assert!((rate - 0.7 * peak).abs() <= 1.0, "{rate} of {peak}");
+}
+
+#[test]
+fn large_finds_every_key_and_previous_value_after_the_restart() {
+    let report = bench("large --keys 2500 --reads 500");
+    let steps = report["ours"]["steps"].as_array().unwrap();
+    assert_eq!(steps.len(), 6);
+    assert!(steps.iter().all(|step| step["peak_resident_mib"].as_f64() > Some(1.0)), "{report}");
+    assert!(steps[2..].iter().all(|step| step["errors"] == 0), "{report}");
+}
+
+#[test]
+fn pauses_can_stop_after_the_steady_part() {
+    let report = bench("pauses --keys 300 --rate 10 --steady 100ms --steady-only");
+    assert_eq!(report["ours"]["moments"].as_array().unwrap().len(), 1);
+}
