@@ -4,6 +4,9 @@
 //! changes no metadata of the file, which makes the fastest sync. Files are opened with `O_DIRECT` if the file system allows it (tested
 //! once, by a real write). A sync is `fdatasync`; creating, renaming and removing a file sync the directory too.
 //!
+//! [`FileDisk::with_dsync`] replaces a write and its `fdatasync` by one write with `O_DSYNC`. The disk holds the last write back and the sync
+//! performs it, so a caller that times the sync still measures how long durability takes.
+//!
 //! Writing tens of megabytes of zeros takes long. So a separate thread prepares segments under temporary names, and the log waits only if
 //! it has used up all spares before the next one exists. Opening removes temporary files that a crash left.
 //!
@@ -45,6 +48,37 @@ pub struct FileDisk {
     bounce: AlignedBuffer,
     /// The directory that names the newest segment, and that segment.
     names: Option<(PathBuf, Option<u64>)>,
+    dsync: Option<Dsync>,
+}
+
+/// The state of a disk that writes with `O_DSYNC`.
+#[derive(Debug, Default)]
+struct Dsync {
+    /// The segment that was written or synced last, opened with the flag.
+    file: Option<(u64, File)>,
+    /// The segment and offset of the write that waits for its sync.
+    held: Option<(u64, u64)>,
+    bytes: AlignedBuffer,
+    /// A held write failed. Another call than its sync may have reported that, so no later sync may succeed.
+    failed: bool,
+}
+
+impl Dsync {
+    /// Writes the held bytes at `offset`, if there is one. The whole segment is durable when this returns.
+    fn persist(&mut self, directory: &Path, direct: bool, id: u64, offset: Option<u64>) -> io::Result<()> {
+        let open = match self.file.take() {
+            Some(open) if open.0 == id => open,
+            _ => {
+                let flags = rustix::fs::OFlags::DSYNC.bits() as i32 | if direct { direct_flag() } else { 0 };
+                let file = OpenOptions::new().write(true).custom_flags(flags).open(segment_path(directory, id))?;
+                // The flag covers only this descriptor's writes, not those that an earlier process left unsynced.
+                file.sync_data()?;
+                (id, file)
+            }
+        };
+        let (_, file) = self.file.insert(open);
+        offset.map_or(Ok(()), |offset| file.write_all_at(self.bytes.as_slice(), offset))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -63,6 +97,10 @@ pub(crate) fn forget_names(directory: &Path) -> io::Result<()> {
         fs::remove_file(name_path(directory, id))?;
     }
     if found.is_empty() { Ok(()) } else { sync_directory(directory) }
+}
+
+fn segment_path(directory: &Path, id: u64) -> PathBuf {
+    directory.join(format!("{id:016x}.wal"))
 }
 
 fn name_path(directory: &Path, id: u64) -> PathBuf {
@@ -99,6 +137,7 @@ impl FileDisk {
             orders: Arc::default(),
             bounce: AlignedBuffer::default(),
             names: None,
+            dsync: None,
         })
     }
 
@@ -110,13 +149,45 @@ impl FileDisk {
         Ok(self)
     }
 
+    /// Makes writes durable with `O_DSYNC` instead of `fdatasync`. A device that ignores forced unit access then loses synced writes when the
+    /// power fails, so test that first. Fails outside Linux, where the flag need not reach the medium.
+    pub fn with_dsync(mut self) -> io::Result<FileDisk> {
+        if !cfg!(target_os = "linux") {
+            return Err(io::Error::new(ErrorKind::Unsupported, "the log uses O_DSYNC only on Linux: turn the setting off"));
+        }
+        self.dsync.get_or_insert_default();
+        Ok(self)
+    }
+
     /// Whether the file system allows `O_DIRECT`.
     pub fn is_direct(&self) -> bool {
         self.direct
     }
 
     fn path(&self, id: u64) -> PathBuf {
-        self.directory.join(format!("{id:016x}.wal"))
+        segment_path(&self.directory, id)
+    }
+
+    /// Leaves no write held back.
+    fn write_held(&mut self) -> io::Result<()> {
+        let Some(dsync) = &mut self.dsync else { return Ok(()) };
+        if dsync.failed {
+            return Err(io::Error::other("an earlier write to the log failed"));
+        }
+        let written = dsync.held.take().map_or(Ok(()), |(id, offset)| dsync.persist(&self.directory, self.direct, id, Some(offset)));
+        dsync.failed = written.is_err();
+        written
+    }
+
+    /// Leaves no write and no `O_DSYNC` descriptor that refers to a segment by this number.
+    fn release(&mut self, id: u64) -> io::Result<()> {
+        if self.dsync.as_ref().and_then(|dsync| dsync.held).is_some_and(|(held, _)| held == id) {
+            self.write_held()?;
+        }
+        if let Some(dsync) = &mut self.dsync {
+            dsync.file.take_if(|(open, _)| *open == id);
+        }
+        Ok(())
     }
 
     fn file(&mut self, id: u64) -> io::Result<&File> {
@@ -171,6 +242,8 @@ impl Disk for FileDisk {
     }
 
     fn rename(&mut self, from: u64, to: u64) -> io::Result<()> {
+        self.release(from)?;
+        self.release(to)?;
         fs::rename(self.path(from), self.path(to))?;
         if let Some(file) = self.open.remove(&from) {
             self.open.insert(to, file);
@@ -179,6 +252,7 @@ impl Disk for FileDisk {
     }
 
     fn remove(&mut self, id: u64) -> io::Result<()> {
+        self.release(id)?;
         self.open.remove(&id);
         fs::remove_file(self.path(id))?;
         sync_directory(&self.directory)
@@ -200,6 +274,7 @@ impl Disk for FileDisk {
     }
 
     fn read(&mut self, id: u64, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.write_held()?;
         if !self.direct || is_aligned(into) {
             return self.file(id)?.read_exact_at(into, offset);
         }
@@ -212,6 +287,13 @@ impl Disk for FileDisk {
     }
 
     fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_held()?;
+        if let Some(dsync) = &mut self.dsync {
+            dsync.bytes.resize(0);
+            dsync.bytes.extend_from_slice(bytes);
+            dsync.held = Some((id, offset));
+            return Ok(());
+        }
         if !self.direct || is_aligned(bytes) {
             return self.file(id)?.write_all_at(bytes, offset);
         }
@@ -224,7 +306,11 @@ impl Disk for FileDisk {
     }
 
     fn sync(&mut self, id: u64) -> io::Result<()> {
-        self.file(id)?.sync_data()
+        self.write_held()?;
+        match &mut self.dsync {
+            Some(dsync) => dsync.persist(&self.directory, self.direct, id, None),
+            None => self.file(id)?.sync_data(),
+        }
     }
 }
 
