@@ -66,6 +66,8 @@ enum Picture {
     Replicas,
     /// Which losses stop the system
     Losses,
+    /// Latency and staleness of reads, by level and region
+    Levels,
 }
 
 #[derive(Debug, Args)]

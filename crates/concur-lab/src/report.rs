@@ -6,10 +6,11 @@ use crate::parallel::each;
 use crate::search::{SearchError, Standing, mean};
 use crate::setting::ms;
 use crate::{Conditions, Found, Setting, ranked};
+use concur::Level;
 use concur_sim::load::{Clients, Cost, Load, Measured, run};
 use concur_viz::{
-    Candidate as Dot, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Line, Loss, Losses, Message, Outcome, Page, Picture, Row, Section,
-    Span, Tail, Unit, WhoPays,
+    Candidate as Dot, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, Picture,
+    RegionReads, Row, Section, Span, Tail, Unit, WhoPays,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,11 +24,14 @@ const SHOWN_RATE: f64 = 1_000.0;
 /// Numbers of replicas in the picture of that setting.
 const COUNTS: [usize; 4] = [1, 3, 5, 7];
 
+/// About how many reads of each level and region are measured.
+const READS: f64 = 30.0;
+
 /// A picture's name, and what draws it.
 type Draw = fn(&Found<'_>) -> Result<Box<dyn Picture>, SearchError>;
 
 /// The pictures by their names, in the order of the page.
-pub const PICTURES: [(&str, Draw); 9] = [
+pub const PICTURES: [(&str, Draw); 10] = [
     ("front", |found| Ok(Box::new(found.front()))),
     ("flip", |found| Ok(Box::new(found.flip()))),
     ("who-pays", |found| Ok(Box::new(found.who_pays()))),
@@ -37,6 +41,7 @@ pub const PICTURES: [(&str, Draw); 9] = [
     ("lanes", |found| Ok(Box::new(found.lanes()?))),
     ("replicas", |found| Ok(Box::new(found.replicas()))),
     ("losses", |found| Ok(Box::new(found.losses()))),
+    ("levels", |found| Ok(Box::new(found.levels()?))),
 ];
 
 impl Found<'_> {
@@ -230,6 +235,42 @@ impl Found<'_> {
             lines: self.compared().iter().map(line).collect(),
             set: Some(self.best().ranked.candidate.replicas.len() as f64),
         }
+    }
+
+    /// Latency and staleness of reads in each region, in the recommended system under the scenario's workload.
+    pub fn levels(&self) -> Result<Levels, SearchError> {
+        let (setting, candidate) = (self.setting(), &self.best().ranked.candidate);
+        // Long enough for the slowest region to be answered many times.
+        let slowest_ms = setting.clients.iter().map(|(place, _)| setting.write_ms(candidate, *place, &[])).fold(0.0, f64::max);
+        let lasts = Duration::from_secs_f64((slowest_ms / 1e3 * 20.0).clamp(0.2, 20.0));
+        let conditions = Conditions { lasts, answers_max: usize::MAX, ..Conditions::of(setting) };
+        let mut load = crate::load(setting, candidate, &conditions, self.search.seed);
+        // Two readers join in each region, at a fixed rate so that the quick one adds little load.
+        let first: usize = load.clients.iter().map(|clients| clients.count).sum();
+        let rate = Some(READS / lasts.as_secs_f64());
+        for &(place, _) in &setting.clients {
+            load.clients.extend([Level::Strong, Level::Eventual].map(|level| Clients { rate, reads: 1.0, level, ..Clients::at(place, 1) }));
+        }
+        let measured = run(&load)?;
+        let median_ms = |reader: usize| {
+            let mut took: Vec<_> =
+                measured.answers.iter().filter(|answer| answer.client == first + reader).map(|answer| answer.took).collect();
+            took.sort_unstable();
+            took.get(took.len() / 2).copied().map_or(f64::NAN, ms)
+        };
+        let region = |(number, &(place, _)): (usize, &(usize, f64))| RegionReads {
+            name: setting.places.names[place].clone(),
+            strong_ms: median_ms(2 * number),
+            local_ms: median_ms(2 * number + 1),
+            stale_ms: setting.staleness_ms(candidate, place),
+        };
+        let caption = format!(
+            "Weaker: eventual; causal, monotonic and read-your-writes while a client stays with its replica; bounded while such reads \
+             come often and the bound is a few strong reads long. Latency is the simulated median with {}. Staleness is estimated from \
+             distances; load and faults add to it, and only bounded limits it.",
+            candidate.name()
+        );
+        Ok(Levels { regions: setting.clients.iter().enumerate().map(region).collect(), caption })
     }
 
     /// What may fail, and what stops then.

@@ -177,6 +177,20 @@ impl<'s> Setting<'s> {
         way + distances.read_ms(candidate.strategy.0.traits.delay, self.scenario.workload.level, entry)
     }
 
+    /// For how long after a write was acknowledged a client at `place` can begin a read that misses it at the nearest replica, for the
+    /// writer where that is longest. Only distance counts: the leader, or without one the writer's replica, commits and tells the others at once.
+    pub fn staleness_ms(&self, candidate: &Candidate, place: usize) -> f64 {
+        let Some(distances) = Distances::of(self, candidate, &[]) else { return f64::INFINITY };
+        let (way, entry) = self.entry(&candidate.replicas, &[], place);
+        let missed = |&(writer, _): &(usize, f64)| {
+            let (back, origin) = self.entry(&candidate.replicas, &[], writer);
+            let commits = if candidate.strategy.0.traits.delay == Delay::Leader { distances.leader } else { origin };
+            let from = &distances.between[commits];
+            ((from[entry] - way) - (from[origin] + back)) / 2.0
+        };
+        self.clients.iter().map(missed).fold(0.0, f64::max)
+    }
+
     /// The replica that a client at `place` asks, and the way there and back.
     pub(crate) fn entry(&self, replicas: &[usize], lost: &[usize], place: usize) -> (f64, usize) {
         let way = |(number, region): (usize, &usize)| (self.ms[place][*region], number);

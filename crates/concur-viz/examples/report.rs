@@ -3,8 +3,8 @@
 //! The round trips are roughly those between the regions; everything else follows from simple formulas and a seeded generator.
 
 use concur_viz::{
-    Axis, Candidate, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Line, Loss, Losses, Message, Outcome, Page, Row, Section, Span, Tail,
-    Unit, WhoPays,
+    Axis, Candidate, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, RegionReads, Row,
+    Section, Span, Tail, Unit, WhoPays,
 };
 
 const REGIONS: [&str; 5] = ["virginia", "oregon", "ireland", "tokyo", "são paulo"];
@@ -43,6 +43,7 @@ fn page() -> Page {
             Section { note: "One write, alone in the system.".into(), ..lanes().into() },
             knob().into(),
             losses().into(),
+            levels().into(),
         ],
         made: [
             ("scenario", "shop.toml"),
@@ -224,5 +225,13 @@ fn losses() -> Losses {
             loss("virginia and oregon", [on, waits(1700.0), waits(3300.0), off]),
             loss("all of eastern North America, with ireland", [off; 4]),
         ],
+    }
+}
+
+fn levels() -> Levels {
+    let region = |name: &str, strong_ms, stale_ms| RegionReads { name: name.into(), strong_ms, local_ms: 1.2, stale_ms };
+    Levels {
+        regions: vec![region("virginia", 72.0, 76.0), region("tokyo", 152.0, 128.0)],
+        caption: "The nearest replica answers weaker reads by itself.".into(),
     }
 }

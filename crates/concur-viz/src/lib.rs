@@ -26,6 +26,7 @@
 //! | [`Lanes`] | what one write waits for |
 //! | [`Knob`] | what a setting changes |
 //! | [`Losses`] | which losses stop reads or writes |
+//! | [`Levels`] | what weaker reads save in each region, and what they miss |
 //!
 //! **The first of a list is the recommended one.** This holds for candidates, lines, rows and strategies: the sentences speak about the first and compare
 //! the others with it. A name is drawn in one colour and one dash on the whole [`Page`].
@@ -44,6 +45,7 @@ mod grid;
 mod knee;
 mod knob;
 mod lanes;
+mod levels;
 mod losses;
 mod page;
 mod pens;
@@ -64,6 +66,7 @@ pub use front::{Candidate, Front};
 pub use knee::Knee;
 pub use knob::Knob;
 pub use lanes::{Lanes, Message};
+pub use levels::{Levels, RegionReads};
 pub use losses::{Loss, Losses, Outcome};
 pub use page::{Page, Section, html, svg};
 pub use pens::Pens;

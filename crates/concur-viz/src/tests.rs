@@ -4,8 +4,8 @@
 
 use crate::text::{self, Face};
 use crate::{
-    Axis, Candidate, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Line, Loss, Losses, Message, Outcome, Page, Pens, Picture, Row,
-    Section, Span, Tail, Unit, WhoPays, html, svg,
+    Axis, Candidate, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, Pens, Picture,
+    RegionReads, Row, Section, Span, Tail, Unit, WhoPays, html, svg,
 };
 
 const NAMES: [&str; 16] = [
@@ -113,6 +113,15 @@ impl Odd {
                 strategies: self.many(7, Self::name),
                 losses: self.many(50, |odd| Loss { name: odd.name(), outcomes: odd.many(8, outcome) }),
             }),
+            Box::new(Levels {
+                regions: self.many(20, |odd| RegionReads {
+                    name: odd.name(),
+                    strong_ms: odd.number(),
+                    local_ms: odd.number(),
+                    stale_ms: odd.number(),
+                }),
+                caption: self.name(),
+            }),
         ]
     }
 
@@ -214,7 +223,7 @@ fn any_data_gives_a_page() {
 
 #[test]
 fn no_data_says_what_is_missing() {
-    let pictures: [Box<dyn Picture>; 9] = [
+    let pictures: [Box<dyn Picture>; 10] = [
         Box::new(Front::default()),
         Box::new(Flip::default()),
         Box::new(WhoPays::default()),
@@ -224,6 +233,7 @@ fn no_data_says_what_is_missing() {
         Box::new(Lanes::default()),
         Box::new(Knob::default()),
         Box::new(Losses::default()),
+        Box::new(Levels::default()),
     ];
     for picture in pictures {
         assert!(picture.answer().starts_with("No "), "{}", picture.answer());
