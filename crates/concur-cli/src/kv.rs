@@ -17,9 +17,9 @@ use std::io::{IsTerminal, Read};
 pub(crate) struct Get {
     #[command(flatten)]
     keys: Keys,
-    /// The consistency of the read
-    #[arg(long, env = "CONCUR_LEVEL", value_parser = LevelParser, default_value = "strong")]
-    level: Freshness,
+    /// The consistency of the read [default: strong; with --namespace, its `reads`]
+    #[arg(long, env = "CONCUR_LEVEL", value_parser = LevelParser)]
+    level: Option<Freshness>,
     /// What was seen before, as `-o wide` and `-o json` print it for any read or write
     #[arg(long, env = "CONCUR_SEEN", default_value = "", hide_default_value = true, value_name = "TOKEN")]
     token: ReadToken,

@@ -158,7 +158,7 @@ impl Store {
     /// Reads a range, no older than what the token names if the level rests on one.
     pub(crate) async fn range(
         &self,
-        level: Freshness,
+        level: Option<Freshness>,
         token: &ReadToken,
         mut range: pb::RangeRequest,
     ) -> Outcome<Answered<pb::RangeResponse>> {
@@ -166,6 +166,7 @@ impl Store {
             Self::Native(native) => return native.range(level, token, range).await,
             Self::Etcd(link) => link,
         };
+        let level = level.unwrap_or(Freshness::Strong);
         range.serializable = level == Freshness::Eventual;
         let request = with_token(range, Some(level), token);
         let answer = link.answer_whole(Asked::Read, client!(KvClient, link).range(request)).await?;

@@ -180,3 +180,14 @@ async fn exit_codes_tell_a_member_lost_from_a_quorum_lost_from_nobody_there() {
         assert_eq!(program.run(command).code, 2, "{command:?}");
     }
 }
+
+#[tokio::test]
+async fn get_without_a_level_takes_that_of_the_namespace() {
+    let pages = Namespace { reads: concur::Level::Eventual, ..Namespace::new("pages") };
+    let cluster = System { quorum_size: 3, namespaces: vec![pages], ..System::default() }.concur().await.unwrap();
+    let program = Program::of(&cluster);
+    program.until(0, &["put", "k", "v", "-n", "pages"]);
+    assert!(program.says(&["get", "k", "-n", "pages", "-o", "wide", "--level", "strong"]).contains("strong, revision "));
+    assert!(program.says(&["get", "k", "-n", "pages", "-o", "wide"]).contains("eventual, revision "));
+    cluster.stop().await.unwrap();
+}

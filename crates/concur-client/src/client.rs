@@ -11,7 +11,8 @@ use concur_proto::concur::v1 as pb;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
-use tonic::{Response, Status};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Response, Status};
 
 /// Options of a client. Write a literal that ends in `..Options::default()`, or begin with [`Options::new`].
 #[derive(Debug, Clone)]
@@ -65,6 +66,15 @@ impl Options {
     }
 }
 
+/// What a caller asks of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ReadOptions {
+    /// The level; if `None`, the `reads` of the namespace.
+    pub level: Option<Freshness>,
+    /// Whether a member may answer at the level `eventual` if it cannot serve the level in time.
+    pub degrade: bool,
+}
+
 /// How fresh an answer is, and who gave it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamp {
@@ -104,10 +114,13 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) members: Members,
     sessions: Sessions,
-    past: Past,
+    pub(crate) past: Past,
     budget: Budget,
     turns: Semaphore,
 }
+
+/// The metadata by which a read leaves its level to the namespace, and by which the answer names it.
+const LEVEL: &str = "concur-level";
 
 /// How much longer than an attempt's time to wait for the member to say that it was up.
 const GRACE: Duration = Duration::from_millis(200);
@@ -147,12 +160,12 @@ impl Client {
 
     /// Reads from the namespace's state machine, at a [`Level`] or a [`Freshness`]. The answer is never older than that.
     pub async fn read(&self, level: impl Into<Freshness>, query: Bytes) -> Result<Stamped<Bytes>, ClientError> {
-        self.read_at(level.into(), false, query).await.map(|(stamped, _)| stamped)
+        self.read_with(ReadOptions { level: Some(level.into()), degrade: false }, query).await.map(|(stamped, _)| stamped)
     }
 
-    /// Reads, and takes an older answer if no member can give a fresh one in time. Returns the level served too.
+    /// Reads, and takes an older answer if the member cannot give a fresh one within an attempt. Returns the level served too.
     pub async fn read_or_older(&self, level: impl Into<Freshness>, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
-        self.read_at(level.into(), true, query).await
+        self.read_with(ReadOptions { level: Some(level.into()), degrade: true }, query).await
     }
 
     /// What this client has seen and written. It can be handed on as text; whoever gives it to [`Client::see`] misses nothing of it.
@@ -170,21 +183,29 @@ impl Client {
         self.shared.past.forget();
     }
 
-    async fn read_at(&self, level: Freshness, degrade: bool, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
+    /// Reads as `options` say; with the default ones, at the namespace's level. Returns the level served too.
+    pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
+        let level = options.level.unwrap_or(Freshness::Strong);
         let deadline = Instant::now() + self.shared.options.timeout;
         let mut tries = Tries::new(&self.shared, deadline, false);
         loop {
-            let request = pb::ReadRequest {
+            let mut request = Request::new(pb::ReadRequest {
                 namespace: self.shared.options.namespace.clone(),
                 level: wire_level(level) as i32,
-                token: self.shared.past.of_read(level),
+                // The namespace's level may rest on the token.
+                token: self.shared.past.of_read(options.level.unwrap_or(Freshness::Causal)),
                 staleness_ms_max: if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 },
                 query: query.clone(),
                 deadline_ms: tries.attempt_ms()?,
-                degrade,
-            };
+                degrade: options.degrade,
+            });
+            if options.level.is_none() {
+                request.metadata_mut().insert(LEVEL, MetadataValue::from_static("namespace"));
+            }
             match tries.attempt(async |mut member| member.read(request).await).await {
-                Ok(reply) => {
+                Ok(response) => {
+                    let level = response.metadata().get(LEVEL).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(level);
+                    let reply = response.into_inner();
                     let (stamped, served) = self.stamped(reply.answer, reply.stamp)?;
                     // A member of an earlier release serves what it does not know strongly, and says so.
                     return Ok((stamped, if wire_level(level) == served { level } else { of_wire(served) }));
@@ -255,7 +276,7 @@ impl Client {
                 token: self.shared.past.of_write(),
             };
             match tries.attempt(async |mut member| member.execute(request).await).await {
-                Ok(reply) => return Ok(Sent::Answered(reply)),
+                Ok(reply) => return Ok(Sent::Answered(reply.into_inner())),
                 Err(status) if judge(&status) == Verdict::NoSession && !tries.maybe_done => return Ok(Sent::NoSession),
                 Err(status) if judge(&status) == Verdict::OtherHistory && !tries.maybe_done => return Ok(Sent::OtherHistory),
                 Err(status) => tries.failed(&status).await?,
@@ -304,12 +325,12 @@ impl<'s> Tries<'s> {
     }
 
     /// Asks the current member.
-    async fn attempt<T>(&mut self, ask: impl AsyncFnOnce(Speaks) -> Result<Response<T>, Status>) -> Result<T, Status> {
+    async fn attempt<T>(&mut self, ask: impl AsyncFnOnce(Speaks) -> Result<Response<T>, Status>) -> Result<Response<T>, Status> {
         let (place, member) = self.shared.members.current(self.shared.options.answer_bytes_max);
         self.place = Some(place);
         let time_max = self.deadline.saturating_duration_since(Instant::now()).min(self.shared.options.attempt_time_max) + GRACE;
         match tokio::time::timeout(time_max, ask(member)).await {
-            Ok(answer) => answer.map(Response::into_inner),
+            Ok(answer) => answer,
             Err(_) => Err(Status::deadline_exceeded("no answer in time")),
         }
     }

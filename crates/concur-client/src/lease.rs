@@ -125,7 +125,7 @@ fn end_of(sent: Duration, ttl_s: i64) -> Duration {
 }
 
 /// A clock that nobody sets, and that runs while the machine is suspended where the system has one.
-fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     let clock = rustix::time::ClockId::Boottime;
     #[cfg(not(any(target_os = "linux", target_os = "android")))]

@@ -25,10 +25,12 @@
 //! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] takes a lock with a [`FencingToken`] for the resource that it protects.
 //!
 //! A read names its [`Freshness`]. The levels that rest on what the client has seen need nothing else: the client remembers that, and its
-//! [`Client::token`] hands it on to another one.
+//! [`Client::token`] hands it on to another one. [`Store::get_with`] can leave the level to the namespace, and [`Store::cache`] answers
+//! reads of a prefix from this program's memory.
 //!
 //! What is not here: choosing the nearest member.
 
+mod cache;
 mod client;
 mod error;
 mod lease;
@@ -40,7 +42,8 @@ mod session;
 mod store;
 mod watch;
 
-pub use client::{Client, Options, Stamp, Stamped};
+pub use cache::{Cache, CacheOptions, Cached};
+pub use client::{Client, Options, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Freshness, Level, OtherHistory, ReadToken};
 pub use concur_kv as kv;
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};

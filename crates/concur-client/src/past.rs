@@ -43,6 +43,10 @@ impl Past {
         self.lock().is_void = true;
     }
 
+    pub(crate) fn is_void(&self) -> bool {
+        self.lock().is_void
+    }
+
     pub(crate) fn token(&self) -> ReadToken {
         self.lock().token.clone()
     }

@@ -1,6 +1,6 @@
 //! A key-value namespace: typed commands and queries.
 
-use crate::client::{Client, Options, Stamped};
+use crate::client::{Client, Options, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::lease::Lease;
 use crate::retry::random;
@@ -54,6 +54,25 @@ impl Store {
         let Stamped { value, stamp } = self.ask(level, Query::Range(range)).await?;
         match value {
             Answer::Range(value) => Ok(Stamped { value, stamp }),
+            _ => Err(OTHER),
+        }
+    }
+
+    /// Reads a key as `options` say; with the default ones, at the namespace's level. Returns the level served too.
+    pub async fn get_with(
+        &self,
+        key: impl Into<Bytes>,
+        options: ReadOptions,
+    ) -> Result<(Stamped<Option<KeyValue>>, Freshness), ClientError> {
+        let (Stamped { value, stamp }, level) = self.range_with(options, RangeQuery { key: key.into(), ..RangeQuery::default() }).await?;
+        Ok((Stamped { value: value.kvs.into_iter().next(), stamp }, level))
+    }
+
+    /// Reads a range of keys as `options` say. Returns the level served too.
+    pub async fn range_with(&self, options: ReadOptions, range: RangeQuery) -> Result<(Stamped<RangeAnswer>, Freshness), ClientError> {
+        let (Stamped { value, stamp }, level) = self.client.read_with(options, Query::Range(range).to_bytes()).await?;
+        match answer(&value)? {
+            Answer::Range(value) => Ok((Stamped { value, stamp }, level)),
             _ => Err(OTHER),
         }
     }
@@ -117,12 +136,16 @@ impl Store {
     /// Answers any query of the store.
     pub async fn ask(&self, level: impl Into<Freshness>, query: Query) -> Result<Stamped<Answer>, ClientError> {
         let Stamped { value, stamp } = self.client.read(level, query.to_bytes()).await?;
-        match Reply::from_bytes(&value) {
-            Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(error.into()),
-            Ok(Reply::Read(value)) => Ok(Stamped { value, stamp }),
-            Ok(_) => Err(OTHER),
-            Err(malformed) => Err(ClientError::Malformed(malformed.what)),
-        }
+        Ok(Stamped { value: answer(&value)?, stamp })
+    }
+}
+
+fn answer(body: &Bytes) -> Result<Answer, ClientError> {
+    match Reply::from_bytes(body) {
+        Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(error.into()),
+        Ok(Reply::Read(value)) => Ok(value),
+        Ok(_) => Err(OTHER),
+        Err(malformed) => Err(ClientError::Malformed(malformed.what)),
     }
 }
 

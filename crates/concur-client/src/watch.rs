@@ -69,25 +69,28 @@ impl Watching {
     /// client's timeout (calling again goes on trying), or none ever will.
     pub async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
         loop {
-            if !self.ready.is_empty() {
-                return Ok(std::mem::take(&mut self.ready));
-            }
-            let Some(stream) = &mut self.stream else {
-                self.resume().await?;
-                continue;
-            };
-            // A reply that is not taken in whole is asked for again: the revision moves only with it.
-            let reply = match stream.replies.message().await {
-                Ok(Some(reply)) => reply,
-                Ok(None) | Err(_) => {
-                    self.stream = None;
-                    continue;
-                }
-            };
-            if let Some(changes) = self.take(reply)? {
-                return Ok(changes);
+            match self.next_here().await? {
+                Some(changes) => return Ok(changes),
+                None => self.resume().await?,
             }
         }
+    }
+
+    /// The next changes from the member that serves the watch; `None` once it no longer does.
+    pub(crate) async fn next_here(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
+        if !self.ready.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.ready)));
+        }
+        // A reply that is not taken in whole is asked for again: the revision moves only with it.
+        while let Some(stream) = &mut self.stream
+            && let Ok(Some(reply)) = stream.replies.message().await
+        {
+            if let Some(changes) = self.take(reply)? {
+                return Ok(Some(changes));
+            }
+        }
+        self.stream = None;
+        Ok(None)
     }
 
     /// Takes a reply in; answers with its changes, if it has any.

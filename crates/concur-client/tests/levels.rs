@@ -1,7 +1,8 @@
 //! The levels of reads between strong and eventual, against a cluster in this program, over real sockets.
 
 use bytes::Bytes;
-use concur::{Cluster, Kv, Leadership, Namespace, Optimistic, Order, System};
+use concur::kv::{Command, Put};
+use concur::{Cluster, Kv, Leadership, Namespace, Optimistic, Order, ReadOptions, Served, System};
 use concur_client::{Client, ClientError, Freshness, Level, Options, ReadToken, Store};
 use concur_core::{Epoch, Frontier, GroupId, Position};
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -119,6 +120,65 @@ async fn etcds_clients_reach_the_levels_by_metadata() {
         let mut get = Request::new(RangeRequest { key: "k".into(), ..Default::default() });
         get.metadata_mut().insert(name, value.parse().unwrap());
         assert_eq!(reader.range(get).await.unwrap_err().code(), Code::InvalidArgument);
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn namespace_sets_the_level_only_of_reads_that_name_none() {
+    let table = |level: Freshness| format!("[[namespace]]\nname = \"{}\"\nreads = \"{level}\"\n", level.name());
+    let text = format!("[system]\nquorum_size = 3\n{}", Freshness::ALL.map(table).concat());
+    let system = System { etcd_namespace: "eventual".into(), ..System::from_toml(&text).unwrap() };
+    assert_eq!(System::from_toml(&system.to_toml()).unwrap().namespaces, system.namespaces);
+    assert!(System::from_toml(&text.replace("bounded=", "bounded=x")).unwrap_err().to_string().contains("read-your-writes"));
+    let cluster = system.concur().await.unwrap();
+    cluster.ready().await.unwrap();
+    for level in Freshness::ALL {
+        let store = at(&cluster, 0, level.name());
+        store.put("k", "v").await.unwrap();
+        assert_eq!(store.get_with("k", Default::default()).await.unwrap().1, level);
+        assert_eq!(store.get("k", Level::Strong).await.unwrap().stamp.level, Level::Strong);
+        let embedded = cluster.members()[0].store(level.name()).unwrap();
+        let served = embedded.read("k", Default::default(), &mut ReadToken::default()).await;
+        assert_eq!(served, Ok(Served { value: Some("v".into()), level }));
+    }
+
+    cluster.members()[1..].iter().for_each(concur::Running::leave);
+    let embedded = cluster.members()[0].store("eventual").unwrap();
+    let began = std::time::Instant::now();
+    while embedded.get("k").await.is_ok() {
+        assert!(began.elapsed() < Duration::from_secs(60), "`get` needs a quorum");
+    }
+    assert!(at(&cluster, 0, "eventual").get_with("k", Default::default()).await.unwrap().0.value.is_some());
+    let mut etcd = KvClient::connect(format!("http://{}", cluster.members()[0].client_addresses()[0])).await.unwrap();
+    let (options, mut token) = (ReadOptions { level: Some(Freshness::Strong), degrade: true }, ReadToken::default());
+    let range = RangeRequest { key: "k".into(), ..Default::default() };
+    let (linearizable, degraded) = tokio::join!(etcd.range(range), embedded.read("k", options, &mut token));
+    assert!(linearizable.is_err());
+    assert_eq!(degraded, Ok(Served { value: Some("v".into()), level: Freshness::Eventual }));
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn library_reads_at_every_level_with_a_token_from_another_member() {
+    let cluster = cluster().await;
+    for namespace in ["default", "orders"] {
+        let [writer, reader] = [0, 2].map(|member| cluster.members()[member].store(namespace).unwrap());
+        let mut token = ReadToken::default();
+        for level in Freshness::ALL {
+            let put = Command::Put(Put { key: "k".into(), value: level.name().into(), ..Put::default() });
+            writer.execute_after(&put, &mut token).await.unwrap();
+            let options = ReadOptions { level: Some(level), degrade: false };
+            if level == Freshness::Monotonic {
+                writer.read("k", options, &mut token).await.unwrap();
+            }
+            let served = reader.read("k", options, &mut token).await.unwrap();
+            assert_eq!(served.level, level);
+            assert!(!level.uses_token() || served.value == Some(level.name().into()), "{namespace}: {served:?}");
+        }
+        token.note(Position { cluster: 1, group: GroupId(1), history: Epoch(0), applied: Frontier::slots(Epoch(1), 1) }, false);
+        let refused = reader.read("k", ReadOptions { level: Some(Freshness::Causal), degrade: true }, &mut token).await;
+        assert!(refused.unwrap_err().to_string().contains("another history"));
     }
     cluster.stop().await.unwrap();
 }

@@ -13,7 +13,7 @@ pub(crate) mod token;
 pub use known::{Known, TOKEN_TTL};
 pub use pulse::Pulse;
 pub use session::Session;
-pub use token::{TokenAnswer, TokenRefused, Tokened};
+pub use token::{ReadOptions, TokenAnswer, TokenRefused, Tokened};
 
 use bytes::Bytes;
 use concur_core::{Footprint, Frontier, GroupId, ReadToken, SessionId, StateMachine, Wire};

@@ -12,6 +12,9 @@
 //!
 //! A read names its level, and a token where the level rests on one ([`ReadToken`]). The stamp says at which level it was served, which is a
 //! weaker one only if the request allows that, and has the token that covers the answer too.
+//!
+//! On the wire a level that is left out is `STRONG`. So a read that leaves its level to the namespace says so in its metadata, `concur-level:
+//! namespace`, and finds the level served under the same name in the answer's. A member that ignores this serves it strongly.
 
 mod guard;
 mod namespace;
@@ -25,10 +28,10 @@ use guard::Who;
 use crate::auth::Authority;
 use crate::etcd::errors::token_refused;
 use crate::handle::store::StoreHandle;
-use crate::handle::{GroupStatus, MemberStatus, TokenRefused, Tokened};
+use crate::handle::{GroupStatus, MemberStatus, ReadOptions, Tokened};
 use crate::identity::Identity;
 use bytes::Bytes;
-use concur_core::{Freshness, OtherHistory, ReadToken, SessionId, Wire};
+use concur_core::{Freshness, ReadToken, SessionId, Wire};
 use concur_peers::{Change, Outcome};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_server::Concur;
@@ -40,8 +43,8 @@ use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The share of a read's time after which it is answered at a weaker level, if the client allows that.
-const FIRST_SHARE: f64 = 0.75;
+/// The metadata by which a read leaves its level to the namespace.
+const LEVEL: &str = "concur-level";
 
 /// How long a node tries to catch up before it is saved as it is.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
@@ -61,6 +64,8 @@ pub(crate) struct Served {
     pub(crate) request_time_max: Duration,
     pub(crate) request_bytes_max: usize,
     pub(crate) namespaces: BTreeMap<String, Arc<dyn Namespace>>,
+    /// By namespace, the level of reads that name none; `strong` where it is missing.
+    pub(crate) reads: BTreeMap<String, Freshness>,
     /// Where watches of a namespace are asked for, if it has any.
     pub(crate) stores: BTreeMap<String, StoreHandle>,
     /// Who votes in the namespaces that are not here.
@@ -210,6 +215,8 @@ impl Concur for Native {
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
+        let is_unnamed =
+            request.get_ref().level == pb::Level::Strong as i32 && request.metadata().get(LEVEL).is_some_and(|level| level == "namespace");
         let shown = guard::shown(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
@@ -224,15 +231,15 @@ impl Concur for Native {
         };
         let (body, seen) = (self.query(name, &shown, request.query).await?, token(&request.token)?);
         let timeout = self.timeout(request.deadline_ms);
-        let may_be_older = request.degrade && level != Freshness::Eventual;
-        let first = if may_be_older { timeout.mul_f64(FIRST_SHARE) } else { timeout };
-        let mut answer = (level, namespace.with_token(seen.clone(), Tokened::Read { level, body: body.clone() }, first).await);
-        if may_be_older && answer.1.as_ref().is_err_and(|refused| *refused != TokenRefused::OtherHistory(OtherHistory)) {
-            let level = Freshness::Eventual;
-            answer = (level, namespace.with_token(seen, Tokened::Read { level, body }, timeout - first).await);
+        let options = ReadOptions { level: (!is_unnamed).then_some(level), degrade: request.degrade };
+        let default = self.shared.reads.get(name).copied().unwrap_or_default();
+        let (served, answer) = namespace.read(seen, options, default, body, timeout).await;
+        let (reply, token) = answer.map_err(|why| token_refused(why, refused))?;
+        let mut response = Response::new(pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served, &token) });
+        if is_unnamed && let Ok(text) = served.to_string().replace('µ', "u").parse() {
+            response.metadata_mut().insert(LEVEL, text);
         }
-        let (reply, token) = answer.1.map_err(|why| token_refused(why, refused))?;
-        Ok(Response::new(pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, answer.0, &token) }))
+        Ok(response)
     }
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {

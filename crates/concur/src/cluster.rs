@@ -1,12 +1,13 @@
 //! Members that run in this program, each on a thread with a runtime of its own.
 
 use crate::RunError;
-use concur_core::StateMachine;
+use concur_core::{Freshness, StateMachine};
 use concur_server::handle::Handle;
 use concur_server::handle::store::StoreHandle;
 #[cfg(feature = "serve")]
 use concur_server::node::Listeners;
 use concur_server::node::{Node, NodeError, NodeOptions, Wires};
+use std::collections::BTreeMap;
 #[cfg(feature = "serve")]
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,6 +29,8 @@ pub struct Cluster<M> {
 pub struct Running<M> {
     name: String,
     opened: Opened<M>,
+    /// By namespace, the level of reads that name none.
+    pub(crate) reads: BTreeMap<String, Freshness>,
     stop: watch::Sender<bool>,
     thread: Option<JoinHandle<Result<(), RunError>>>,
 }
@@ -55,18 +58,25 @@ struct Opened<M> {
 }
 
 /// Opens a node on a thread of its own, and runs it there.
-pub(crate) async fn start<M: StateMachine>(member: Wired, options: NodeOptions, open: Arc<Open<M>>) -> Result<Running<M>, RunError> {
+pub(crate) async fn start<M: StateMachine>(
+    member: Wired,
+    options: NodeOptions,
+    reads: BTreeMap<String, Freshness>,
+    open: Arc<Open<M>>,
+) -> Result<Running<M>, RunError> {
     let name = member.name;
     let (stop, stopped) = watch::channel(false);
     let (told, opened) = oneshot::channel();
     let of = name.clone();
+    #[cfg(feature = "serve")]
+    let served = reads.clone();
     let run = move || {
         let node_error = |error| RunError::Node { name: of.clone(), error };
         let groups: Vec<String> = options.groups.iter().map(|group| group.name.clone()).collect();
         let node = open(options, member.wires).map_err(node_error)?;
         #[cfg(feature = "serve")]
         let node = match member.clients {
-            Some(clients) => node.with_clients(clients),
+            Some(clients) => node.with_clients(clients).with_reads(served),
             None => node,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -86,7 +96,7 @@ pub(crate) async fn start<M: StateMachine>(member: Wired, options: NodeOptions, 
     let thread = std::thread::Builder::new().name(format!("concur-{name}")).spawn(run);
     let thread = thread.map_err(|source| RunError::Io { what: "cannot start a thread".into(), source })?;
     match opened.await {
-        Ok(opened) => Ok(Running { name, opened, stop, thread: Some(thread) }),
+        Ok(opened) => Ok(Running { name, opened, reads, stop, thread: Some(thread) }),
         Err(_) => Err(match thread.join() {
             Ok(Err(error)) => error,
             _ => RunError::Io { what: format!("{name} stopped before it was started"), source: std::io::ErrorKind::Other.into() },

@@ -48,8 +48,8 @@ mod write;
 
 pub use check::Report;
 pub use cluster::{Cluster, Running};
-pub use concur_core::Level;
 pub use concur_core::{At, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
+pub use concur_core::{Freshness, Level, OtherHistory, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, find, registry};
 pub use concur_kv as kv;
@@ -57,7 +57,8 @@ pub use concur_kv::{Kv, KvError, Retention};
 pub use concur_network::Volume;
 pub use concur_server::ETCD_VERSION;
 pub use concur_server::handle::{
-    Answer, GroupStatus, Handle, Kept, Level as ReadLevel, MemberStatus, ReconfigureError, Refused, Reply, Session, Stamp,
+    Answer, GroupStatus, Handle, Kept, Level as ReadLevel, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session, Stamp,
+    TokenRefused,
 };
 pub use concur_server::node::{NodeError, NodeOptions};
 #[cfg(feature = "serve")]
@@ -72,7 +73,7 @@ pub use scenario::{Candidates, Fear, Scenario, Workload};
 pub use security::Security;
 #[cfg(feature = "serve")]
 pub use serve::Serving;
-pub use store::{Store, StoreError};
+pub use store::{Served, Store, StoreError, TokenError};
 pub use system::{
     Execution, Goals, Limits, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Region, System, Timeouts, Transport,
 };

@@ -10,7 +10,7 @@ use crate::{Execution, Security, TlsOptions, Transport, Version, Volume};
 use crate::{
     Finding, Invalid, Level, Link, Member, Namespace, Network, Order, PeerManagement, Place, Prediction, Quorums, Region, Scenario, System,
 };
-use concur_core::{parse_duration, parse_size};
+use concur_core::{Freshness, parse_duration, parse_size};
 use concur_decision::DecisionMaking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -366,7 +366,7 @@ impl<'t> Reading<'t> {
         namespace.decision_making = self.strategy(&mut section);
         self.word(&mut section, "order", ORDERS, &mut namespace.order);
         self.texts(&mut section, "members", &mut namespace.members);
-        self.word(&mut section, "reads", &Level::ALL.map(|level| (level.name(), level)), &mut namespace.reads);
+        self.reads(&mut section, &mut namespace);
         self.text(&mut section, "jurisdiction", &mut namespace.jurisdiction);
         self.finish(section);
         namespace
@@ -528,14 +528,31 @@ impl<'t> Reading<'t> {
     fn word<T: Copy>(&mut self, section: &mut Section<'t>, key: &'static str, words: &[(&str, T)], into: &mut T) {
         let Some((field, value)) = self.value(section, key) else { return };
         let Some(text) = value.as_str() else { return self.mistyped(field, "a string in quotation marks") };
+        *into = self.one_of(field, text, words).unwrap_or(*into);
+    }
+
+    fn one_of<T: Copy>(&mut self, field: String, text: &str, words: &[(&str, T)]) -> Option<T> {
         match words.iter().find(|(word, _)| is_same(word, text)) {
-            Some((_, value)) => *into = *value,
+            Some((_, value)) => Some(*value),
             None => {
                 let guess = nearest(text, words.iter().map(|w| w.0)).map(|w| format!("; did you mean `{w}`?")).unwrap_or_default();
                 let what = format!("`{text}` is not a value of this key{guess}");
                 let fix = format!("choose one of {}", list(words.iter().map(|w| w.0).collect()));
                 self.findings.push(Finding::error("C004", field, what, "Concur does not replace an unknown value by the default", fix));
+                None
             }
+        }
+    }
+
+    fn reads(&mut self, section: &mut Section<'t>, into: &mut Namespace) {
+        let Some((field, value)) = self.value(section, "reads") else { return };
+        let Some(text) = value.as_str() else { return self.mistyped(field, "a string in quotation marks") };
+        let names = Freshness::ALL.map(|level| (level.to_string(), level));
+        let words = names.each_ref().map(|(name, level)| (name.as_str(), *level));
+        match text.parse().ok().or_else(|| self.one_of(field, text, &words)) {
+            Some(Freshness::Strong) => into.reads = Level::Strong,
+            Some(Freshness::Eventual) => into.reads = Level::Eventual,
+            level => into.freshness = level,
         }
     }
 

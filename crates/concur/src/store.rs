@@ -2,10 +2,10 @@
 
 use crate::Running;
 use bytes::Bytes;
-use concur_core::{Footprint, Wire};
-use concur_kv::{Command, DeleteRange, Kv, KvError, LeaseId, Put, RangeQuery, Reply};
+use concur_core::{Footprint, Freshness, ReadToken, Wire};
+use concur_kv::{Answer, Command, DeleteRange, Kv, KvError, LeaseId, Put, Query, RangeQuery, Reply};
 use concur_server::handle::store::StoreHandle;
-use concur_server::handle::{Consistency, Handle, Level, Refused};
+use concur_server::handle::{Consistency, Handle, Level, ReadOptions, Refused, TokenRefused, Tokened};
 use concur_server::watch::{Create, Events, KeyChange, Told};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -18,6 +18,8 @@ const TIME_MAX: Duration = Duration::from_secs(7);
 pub struct Store {
     handle: Handle<Kv>,
     store: Option<StoreHandle>,
+    /// The level of reads that name none.
+    reads: Freshness,
     timeout: Duration,
 }
 
@@ -30,6 +32,26 @@ pub enum StoreError {
     /// The store refused the request.
     #[error(transparent)]
     Kv(#[from] KvError),
+}
+
+/// Why a request with a token failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// The replica refused the request or its token, or did not answer in time.
+    #[error(transparent)]
+    Refused(#[from] TokenRefused),
+    /// The store refused the request.
+    #[error(transparent)]
+    Kv(#[from] KvError),
+}
+
+/// The answer to a read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Served {
+    /// The key's value, if it exists.
+    pub value: Option<Bytes>,
+    /// The level served: weaker than asked only with [`ReadOptions::degrade`].
+    pub level: Freshness,
 }
 
 /// What is watched.
@@ -75,27 +97,24 @@ pub enum WatchError {
 impl Running<Kv> {
     /// The store of a namespace, if this member votes in it.
     pub fn store(&self, namespace: &str) -> Option<Store> {
-        Some(Store { handle: self.handle(namespace)?, store: self.store_handle(namespace), timeout: TIME_MAX })
+        let reads = self.reads.get(namespace).copied().unwrap_or_default();
+        Some(Store { handle: self.handle(namespace)?, store: self.store_handle(namespace), reads, timeout: TIME_MAX })
     }
 }
 
 impl Store {
     /// Applies any command of the store. A lease without an ID gets one.
     pub async fn execute(&self, command: &Command) -> Result<Reply, StoreError> {
-        let Command::LeaseGrant { id: LeaseId(0), ttl_s } = *command else { return self.submit(command).await };
-        // One that is drawn at random and taken is as good as impossible.
-        let id = RandomState::new().hash_one(ttl_s) >> 1;
-        let id = LeaseId(i64::try_from(id.max(1)).unwrap_or(1));
-        self.submit(&Command::LeaseGrant { id, ttl_s }).await
+        let answer = self.handle.execute(None, encode(command), self.timeout).await;
+        Ok(decode(&answer.map_err(StoreError::Refused)?.body)?)
     }
 
-    async fn submit(&self, command: &Command) -> Result<Reply, StoreError> {
-        let answer = self.handle.execute(None, command.to_bytes(), self.timeout).await;
-        match Reply::from_bytes(&answer.map_err(StoreError::Refused)?.body) {
-            Ok(Reply::Refused(error)) => Err(error.into()),
-            Ok(reply) => Ok(reply),
-            Err(_) => Err(KvError::Malformed.into()),
-        }
+    /// Applies a command after everything that `token` names, and adds it to the token.
+    pub async fn execute_after(&self, command: &Command, token: &mut ReadToken) -> Result<Reply, TokenError> {
+        let write = Tokened::Write { session: None, body: encode(command) };
+        let (reply, covering) = self.handle.with_token(token.clone(), write, self.timeout).await?;
+        *token = covering;
+        Ok(decode(&reply.body)?)
     }
 
     /// Writes one key; returns the revision.
@@ -119,27 +138,42 @@ impl Store {
         }
     }
 
-    /// Reads one key, linearizably.
+    /// Reads one key, linearizably, whatever the namespace's `reads` is.
     pub async fn get(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
-        self.read(key.to_owned().into(), Level::Strong).await
+        self.look(key.to_owned().into(), Level::Strong).await
     }
 
     /// Reads one key of any bytes, linearizably.
     pub async fn get_bytes(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, StoreError> {
-        self.read(key.into(), Level::Strong).await
+        self.look(key.into(), Level::Strong).await
     }
 
     /// Reads one key from what this member has applied, which may be old.
     pub async fn get_eventual(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
-        self.read(key.to_owned().into(), Level::Eventual).await
+        self.look(key.to_owned().into(), Level::Eventual).await
     }
 
     /// Reads one key and misses nothing that `consistency` names: another member's [`GroupStatus::applied`](crate::GroupStatus), say.
     pub async fn get_with(&self, key: impl Into<Bytes>, consistency: impl Into<Consistency>) -> Result<Option<Bytes>, StoreError> {
-        self.read(key.into(), consistency).await
+        self.look(key.into(), consistency).await
     }
 
-    async fn read(&self, key: Bytes, level: impl Into<Consistency>) -> Result<Option<Bytes>, StoreError> {
+    /// Reads one key at any level; with the default options, at the namespace's. `token` names what the caller has seen and written at any
+    /// member, and the answer is added to it.
+    pub async fn read(&self, key: impl Into<Bytes>, options: ReadOptions, token: &mut ReadToken) -> Result<Served, TokenError> {
+        let query = Query::Range(RangeQuery { key: key.into(), ..RangeQuery::default() }).to_bytes();
+        let (level, answer) = self.handle.read(token.clone(), options, self.reads, query, self.timeout).await;
+        let (reply, covering) = answer?;
+        // A token of another history stays as it is, so that the levels that rest on it go on refusing it.
+        let _ = token.learn(&covering);
+        match decode(&reply.body)? {
+            Reply::Read(Answer::Range(range)) => Ok(Served { value: range.kvs.into_iter().next().map(|kv| kv.value), level }),
+            Reply::Read(Answer::Refused(error)) => Err(error.into()),
+            _ => Err(KvError::Malformed.into()),
+        }
+    }
+
+    async fn look(&self, key: Bytes, level: impl Into<Consistency>) -> Result<Option<Bytes>, StoreError> {
         let footprint = Footprint::read(key.clone());
         let query = RangeQuery { key, ..RangeQuery::default() };
         let looked = self.handle.look(level, footprint, self.timeout, move |kv: &Kv| kv.range(&query)).await;
@@ -189,5 +223,21 @@ impl Watching {
             Some(Told::Elsewhere(why)) => Err(WatchError::Gone(why)),
             None => Err(WatchError::Gone("the member stopped".into())),
         }
+    }
+}
+
+/// Encodes a command. A lease without an ID gets one.
+fn encode(command: &Command) -> Bytes {
+    let Command::LeaseGrant { id: LeaseId(0), ttl_s } = *command else { return command.to_bytes() };
+    // One that is drawn at random and taken is as good as impossible.
+    let id = RandomState::new().hash_one(ttl_s) >> 1;
+    Command::LeaseGrant { id: LeaseId(i64::try_from(id.max(1)).unwrap_or(1)), ttl_s }.to_bytes()
+}
+
+fn decode(body: &Bytes) -> Result<Reply, KvError> {
+    match Reply::from_bytes(body) {
+        Ok(Reply::Refused(error)) => Err(error),
+        Ok(reply) => Ok(reply),
+        Err(_) => Err(KvError::Malformed),
     }
 }

@@ -1,7 +1,7 @@
 //! The description of a replicated system, as plain data.
 
 use crate::Security;
-use concur_core::Level;
+use concur_core::{Freshness, Level};
 use concur_core::{QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 use concur_decision::DecisionMaking;
 use concur_network::Volume;
@@ -162,6 +162,8 @@ pub struct Namespace {
     pub members: Vec<String>,
     /// The consistency of reads that do not choose one.
     pub reads: Level,
+    /// Any of the six levels, in place of `reads`.
+    pub freshness: Option<Freshness>,
     /// The jurisdiction in which all its voters must be, or empty.
     pub jurisdiction: String,
 }
@@ -276,12 +278,22 @@ impl Namespace {
             order: Order::Total,
             members: Vec::new(),
             reads: Level::Strong,
+            freshness: None,
             jurisdiction: String::new(),
         }
+    }
+
+    /// The level of reads that name none.
+    pub fn read_level(&self) -> Freshness {
+        self.freshness.unwrap_or(self.reads.into())
     }
 }
 
 impl System {
+    pub(crate) fn read_levels(&self) -> BTreeMap<String, Freshness> {
+        self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).collect()
+    }
+
     /// The members, sorted by name, which numbers them. Without a list, those that would be created, without addresses.
     pub fn numbered_members(&self) -> Vec<Member> {
         let mut members = self.members.clone();

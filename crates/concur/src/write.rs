@@ -95,7 +95,7 @@ impl System {
             }
             file.put("order", &namespace.order, &Order::Total, order);
             file.texts("members", &namespace.members);
-            file.put("reads", &namespace.reads, &Level::Strong, |level| quoted(level.name()));
+            file.put("reads", &namespace.read_level(), &Level::Strong.into(), |level| quoted(&level.to_string()));
             file.text("jurisdiction", &namespace.jurisdiction);
         }
         file.text

@@ -141,7 +141,7 @@ fn namespace(i: usize, namespace: &Namespace, system: &System, set: &mut impl Fn
         ("decision_making", quoted(decision_making.0.traits.name)),
         ("order", order(namespace.order)),
         ("members", list(&namespace.members)),
-        ("reads", quoted(namespace.reads.name())),
+        ("reads", quoted(&namespace.read_level().to_string())),
         ("jurisdiction", quoted(&namespace.jurisdiction)),
     ] {
         set(format!("namespace[{i}].{name}"), value);

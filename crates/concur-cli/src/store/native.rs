@@ -5,7 +5,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::reach::{ANSWER_BYTES_MAX, Reach};
 use bytes::Bytes;
 use concur_client::kv::{DeleteRange, KeyValue as Pair, LeaseId, Put, RangeQuery, Revision};
-use concur_client::{Change, ClientError, Options, Watch, Watching};
+use concur_client::{Change, ClientError, Options, ReadOptions, Watch, Watching};
 use concur_core::{Freshness, ReadToken};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb::event::EventType;
@@ -32,7 +32,12 @@ impl Native {
         Ok(Self { store, namespace: namespace.to_owned() })
     }
 
-    pub(super) async fn range(&self, level: Freshness, token: &ReadToken, range: pb::RangeRequest) -> Outcome<Answered<pb::RangeResponse>> {
+    pub(super) async fn range(
+        &self,
+        level: Option<Freshness>,
+        token: &ReadToken,
+        range: pb::RangeRequest,
+    ) -> Outcome<Answered<pb::RangeResponse>> {
         self.store.client().see(token).map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
         let query = RangeQuery {
             key: range.key,
@@ -43,7 +48,7 @@ impl Native {
             count_only: range.count_only,
             ..RangeQuery::default()
         };
-        let answer = self.done(self.store.range(level, query).await).await?;
+        let (answer, level) = self.done(self.store.range_with(ReadOptions { level, degrade: false }, query).await).await?;
         let (range, revision) = (answer.value.clone(), answer.value.revision);
         let kvs = range.kvs.into_iter().map(pair).collect();
         let value = pb::RangeResponse { header: None, kvs, more: range.more, count: range.count as i64 };

@@ -9,6 +9,18 @@ use tokio::sync::oneshot;
 /// The feature level from which on members know the number of their history, without which no token can be trusted.
 pub(crate) const TOKEN_LEVEL: u32 = 2;
 
+/// The share of a read's time after which it is answered at a weaker level, if the client allows that.
+const FIRST_SHARE: f64 = 0.75;
+
+/// What a caller asks of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ReadOptions {
+    /// The level; if `None`, that of the namespace.
+    pub level: Option<Freshness>,
+    /// Whether the member may answer at the level `eventual` if it cannot serve the level in time.
+    pub degrade: bool,
+}
+
 /// What is asked with a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tokened {
@@ -60,6 +72,31 @@ impl<M: StateMachine> Handle<M> {
     pub async fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> TokenAnswer {
         let deadline = Instant::now() + timeout;
         self.ask(|reply| Ask::Token { token, what, deadline, reply }).await?
+    }
+
+    /// Answers a query at the level that `options` names, or else at `default`. Returns the level served too.
+    pub async fn read(
+        &self,
+        token: ReadToken,
+        options: ReadOptions,
+        default: Freshness,
+        body: Bytes,
+        timeout: Duration,
+    ) -> (Freshness, TokenAnswer) {
+        let read = |level, timeout| self.with_token(token.clone(), Tokened::Read { level, body: body.clone() }, timeout);
+        let mut level = options.level.unwrap_or(default);
+        let may_be_older = options.degrade && level != Freshness::Eventual;
+        let first = if may_be_older { timeout.mul_f64(FIRST_SHARE) } else { timeout };
+        let mut answer = read(level, first).await;
+        if options.level.is_none() && matches!(answer, Err(TokenRefused::TooEarly)) {
+            level = Freshness::Strong;
+            answer = read(level, first).await;
+        }
+        if may_be_older && matches!(answer, Err(TokenRefused::Refused(_) | TokenRefused::TooEarly)) {
+            level = Freshness::Eventual;
+            answer = read(level, timeout - first).await;
+        }
+        (level, answer)
     }
 }
 

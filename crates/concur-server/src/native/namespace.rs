@@ -1,7 +1,8 @@
 //! One namespace as the front end sees it, whatever its state machine.
 
-use crate::handle::{Answer, GroupStatus, Handle, Kept, TokenAnswer, Tokened};
-use concur_core::{ReadToken, SessionId, StateMachine};
+use crate::handle::{Answer, GroupStatus, Handle, Kept, ReadOptions, TokenAnswer, Tokened};
+use bytes::Bytes;
+use concur_core::{Freshness, ReadToken, SessionId, StateMachine};
 use concur_peers::{Change, ChangeError};
 use concur_replica::Refused;
 use std::future::Future;
@@ -12,6 +13,14 @@ type Soon<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A [`Handle`] without the type of its state machine.
 pub(crate) trait Namespace: Send + Sync {
+    fn read(
+        &self,
+        token: ReadToken,
+        options: ReadOptions,
+        default: Freshness,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Soon<(Freshness, TokenAnswer)>;
     fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> Soon<TokenAnswer>;
     fn open_session(&self, session: SessionId, timeout: Duration) -> Soon<Answer>;
     fn status(&self) -> Soon<Result<GroupStatus, Refused>>;
@@ -20,6 +29,18 @@ pub(crate) trait Namespace: Send + Sync {
 }
 
 impl<M: StateMachine> Namespace for Handle<M> {
+    fn read(
+        &self,
+        token: ReadToken,
+        options: ReadOptions,
+        default: Freshness,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Soon<(Freshness, TokenAnswer)> {
+        let handle = self.clone();
+        Box::pin(async move { Handle::read(&handle, token, options, default, body, timeout).await })
+    }
+
     fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> Soon<TokenAnswer> {
         let handle = self.clone();
         Box::pin(async move { Handle::with_token(&handle, token, what, timeout).await })
