@@ -94,6 +94,9 @@ pub(crate) struct Serve {
     /// Bytes of a segment of a log that is created
     #[arg(long, env = "CONCUR_LOG_SEGMENT_BYTES", value_parser = size, value_name = "SIZE", hide_short_help = true)]
     log_segment_bytes: Option<u64>,
+    /// Write the log with O_DSYNC instead of calling fdatasync; only for disks that passed a power-loss test with it
+    #[arg(long, env = "CONCUR_LOG_DSYNC", hide_short_help = true)]
+    log_dsync: bool,
     /// How far other members are to seem, as round trips: for trying several regions on one machine
     #[arg(long, env = "CONCUR_DISTANCE", value_parser = distance, value_delimiter = ',', value_name = "NAME=TIME,…", hide_short_help = true)]
     distance: Vec<(String, Duration)>,
@@ -148,6 +151,7 @@ impl Serve {
                 bcrypt_cost: self.bcrypt_cost,
             },
             segment_bytes: self.log_segment_bytes,
+            log_dsync: self.log_dsync,
             distances: self.distance.iter().cloned().collect(),
             ..Serving::default()
         };
@@ -195,6 +199,7 @@ impl Serve {
             || lists.iter().any(|urls| !urls.is_empty())
             || self.initial_cluster_state == ClusterState::Existing
             || !self.distance.is_empty()
+            || self.front.threads > 1
     }
 
     /// What these flags say over a file, before it is checked.

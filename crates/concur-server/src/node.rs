@@ -113,6 +113,14 @@ impl<M: StateMachine> Node<M> {
         self
     }
 
+    /// Sets, by namespace, the level of the native API's reads that name none. Without one it is `strong`.
+    #[cfg(feature = "serve")]
+    #[must_use]
+    pub fn with_reads(mut self, reads: BTreeMap<String, concur_core::Freshness>) -> Self {
+        self.fronts.reads = reads;
+        self
+    }
+
     /// Serves the pages (metrics, health) on these listeners, and nothing else.
     #[cfg(feature = "serve")]
     #[must_use]
@@ -148,6 +156,7 @@ impl<M: StateMachine> Node<M> {
                 tracing::info!(addresses = ?listeners.addresses(), "listening for peers");
                 let memory = peers::Memory::read(self.dir.root());
                 let (peers, acceptor) = Peers::streams(self.me.clone(), memory, &self.options, self.fronts.links.clone());
+                let listeners = listeners.diverting(acceptor.divert());
                 listeners.serve(&mut listening, acceptor, listen::peer_limits(), &Default::default(), close.subscribe())?;
                 peers
             }

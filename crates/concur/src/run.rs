@@ -119,6 +119,7 @@ impl System {
             retained_bytes_max: self.limits.retained_bytes_max,
             checkpoint_bytes: self.limits.checkpoint_bytes,
             segment_bytes: SEGMENT_BYTES_OF_A_NODE,
+            log_dsync: false,
             reserve_bytes: RESERVE_BYTES,
             retention: Retention::Everything,
             #[cfg(feature = "serve")]
@@ -193,7 +194,7 @@ impl System {
                 dialer: dialer.clone(),
                 ..system.node_options(&member.name)?
             };
-            members.push(start(member, options, open.clone()).await?);
+            members.push(start(member, options, self.read_levels(), open.clone()).await?);
         }
         Ok(Cluster { members, _temporary: temporary })
     }

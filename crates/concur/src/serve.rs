@@ -39,6 +39,8 @@ pub struct Serving {
     pub auth: AuthOptions,
     /// Bytes of a log segment; if `None`, 32 MiB.
     pub segment_bytes: Option<u64>,
+    /// Whether the log writes with `O_DSYNC` instead of calling `fdatasync`. Only on Linux, and only for disks that passed a power-loss test with it.
+    pub log_dsync: bool,
     /// The addresses on which it serves only metrics and health checks.
     pub listen_metrics: Vec<String>,
     /// The most operations in each list of a transaction, up to 4096; if `None`, 128.
@@ -86,6 +88,7 @@ impl System {
         options.distances = serving.distances.clone();
         options.txn_ops_max = serving.txn_ops_max.unwrap_or(options.txn_ops_max).min(TXN_OPS_WIDE_MAX);
         options.notify_interval = serving.notify_interval.unwrap_or(options.notify_interval);
+        options.log_dsync = serving.log_dsync;
         options.segment_bytes = serving.segment_bytes.unwrap_or(options.segment_bytes);
         let own = &options.members[usize::from(options.me.0)];
         let listen = |asked: &[String], own: &String| {
@@ -104,6 +107,7 @@ impl System {
         let clients = tls.bind_clients(&client).map_err(refused)?;
         let pages = tls.bind_clients(&serving.listen_metrics).map_err(refused)?;
         let node = Node::open_store(options, self.limits.quota_bytes, wires).map_err(refused)?.with_clients(clients).with_pages(pages);
+        let node = node.with_reads(self.read_levels());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
         let (tell, told) = watch::channel(false);
@@ -201,7 +205,7 @@ impl System {
         options.dialer = tls.dialer.clone();
         let wires = Wires::Streams(tls.bind_peers(&peer).map_err(refused)?);
         let clients = tls.bind_clients(&client).map_err(refused)?;
-        start(Wired { name: name.to_owned(), wires, clients: Some(clients) }, options, open).await
+        start(Wired { name: name.to_owned(), wires, clients: Some(clients) }, options, self.read_levels(), open).await
     }
 
     /// Binds every member's listeners, and gives those without addresses free ports.

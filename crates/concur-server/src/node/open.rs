@@ -54,7 +54,9 @@ impl<M: StateMachine> Node<M> {
         // Opening the log writes to it, and the leases count from before.
         files::note_last_alive(&dir, last_alive_ms)?;
         let log_options = LogOptions { segment_bytes: options.segment_bytes, ..dir.log_options() };
-        let (log, mut recovered) = Log::open(dir.log_disk()?, log_options)?;
+        let disk = dir.log_disk()?;
+        let disk = if options.log_dsync { disk.with_dsync().map_err(super::error::io("cannot open the log"))? } else { disk };
+        let (log, mut recovered) = Log::open(disk, log_options)?;
         dir.note_log()?;
         if let Some(torn) = &recovered.torn {
             tracing::warn!(

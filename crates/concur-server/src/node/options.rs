@@ -106,6 +106,8 @@ pub struct NodeOptions {
     pub checkpoint_bytes: u64,
     /// Bytes of one segment of a log that is created.
     pub segment_bytes: u64,
+    /// Whether the log writes with `O_DSYNC` instead of calling `fdatasync`.
+    pub log_dsync: bool,
     /// Space put aside for when the disk is full.
     pub reserve_bytes: u64,
     /// What history a store keeps.
