@@ -1,23 +1,23 @@
-//! What is decided: counting at the primary, learning elsewhere, and forgetting.
+//! Commitment: the primary counts acknowledgements, backups learn what is decided, and each replica truncates its log.
 
 use super::{Message, Role, Viewstamped};
 use concur_core::{Context, Frontier, Instance, LaneId, Phase, ReplicaSet, Value};
 
 impl Viewstamped {
-    /// Decides what a quorum holds durably. Entries of earlier views count like any: whoever acknowledges in this view holds its
-    /// whole log, and the next view begins with the best log of a quorum, one of whose replicas is among those that acknowledged.
+    /// Decides what a quorum holds durably. Entries of earlier views count like any other: a replica that acknowledges in this view holds
+    /// its whole log, and the next view begins with the best log of a quorum, one of whose replicas is among those that acknowledged.
     pub(super) fn count(&mut self, cx: &mut Context<Self>) {
         let Role::Primary(primary) = &self.role else { return };
         let holds = |length: u64| primary.those(|peer| peer.acknowledged >= Some(length));
         let lengths = primary.peers.iter().filter_map(|peer| peer.acknowledged).filter(|&length| length > self.decided);
         let Some(length) = lengths.filter(|&length| cx.config.quorums.is_quorum(Phase::Accept, holds(length))).max() else { return };
         let origins = self.learn(length, cx);
-        // Where clients wait for it, it is told at once; elsewhere it comes with the next message. A quorum has it durably.
+        // Replicas with waiting clients hear of the commit at once, the others with the next message. A quorum holds the entries durably.
         let commit = Message::Commit { view: self.view, decided: self.decided };
         cx.send_after(self.promised, origins.intersection(cx.config.others()), commit);
     }
 
-    /// So many of this log are decided: hands them to execution. Says where they came from.
+    /// The first `length` entries are decided: hands them over to be applied. Returns the replicas that they came from.
     pub(super) fn learn(&mut self, length: u64, cx: &mut Context<Self>) -> ReplicaSet {
         let mut origins = ReplicaSet::EMPTY;
         for position in self.decided..length {
@@ -35,7 +35,7 @@ impl Viewstamped {
         origins
     }
 
-    /// What is executed durably here is kept only for replicas that lag, within bounds.
+    /// Truncates the log. Entries that are durably applied here stay only for lagging replicas, up to a bound.
     pub(super) fn forget(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
         let floor = match frontier.epoch.cmp(&cx.config.epoch) {
             std::cmp::Ordering::Less => return,

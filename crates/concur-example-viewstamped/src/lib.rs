@@ -22,9 +22,9 @@
 //! - `normal`: what a primary proposes and backups append.
 //! - `commit`: counting, learning what is committed, truncating.
 //! - `view_change`: requests for a view, promises, choosing a log, handing over.
-//! - `transfer`: getting a log, or the state behind it, from a replica that has it.
+//! - `transfer`: getting a log or a snapshot from a replica that has it.
 //! - `read`: which frontier makes a read linearizable.
-//! - `recover`: starting from records.
+//! - `restart`: starting from records.
 //!
 //! Where it departs from the paper, and why that is sound:
 //!
@@ -67,31 +67,28 @@ use std::time::Duration;
 pub struct Viewstamped {
     /// The view promised to: the paper's view-number. It never falls, and is durable before anybody hears of it.
     view: View,
-    /// The record that holds it.
+    /// The ticket of the record that holds the promise.
     promised: Ticket,
-    /// Whose turn it is to be its primary; nobody's in view 0.
+    /// The primary of that view; `None` in view 0.
     turn: Option<ReplicaId>,
     /// The last view whose log was held in full.
     normal: View,
-    /// The entries, from a base on.
     log: Log,
-    /// The primary's entries that came before their turn, by position; of this view only.
+    /// Entries of this view's primary that arrived out of order, by position.
     early: BTreeMap<u64, Entry>,
     /// How many instances are known to be decided, from the first on. At least the log's base.
     decided: u64,
-    /// The executed state does not reach the log's base: it has to be fetched.
+    /// The applied state does not reach the log's base, so this replica must fetch a snapshot.
     lacking: bool,
-    /// What this replica is in its view.
     role: Role,
     /// When the primary was heard last, or the wait began.
     heard: Time,
-    /// How long silence may last from then on.
+    /// The election timeout, counted from `heard`.
     patience: Duration,
     /// The connection to the primary was lost after it was heard last.
     down: bool,
-    /// The views that others, and this replica, wish for while the primary is not heard.
+    /// The view that each replica, this one included, asks for while it does not hear the primary.
     wishes: BTreeMap<ReplicaId, View>,
-    /// Reads that wait.
     reads: BTreeMap<ReadId, Asked>,
 }
 
@@ -109,16 +106,16 @@ enum Role {
 /// Waits for its view's log.
 #[derive(Debug, Clone, Hash, Default)]
 struct Waiting {
-    /// What others, and this replica, told the primary to be: empty elsewhere.
+    /// The reports that the view's future primary has received, its own included. Empty at other replicas.
     reports: BTreeMap<ReplicaId, Report>,
-    /// The log that is being got, once it is known from whom.
+    /// The log transfer in progress, once its source is known.
     gather: Option<Gather>,
 }
 
 /// What a primary knows besides its log.
 #[derive(Debug, Clone, Hash)]
 struct Primary {
-    /// How long the log was with which the view began: who acknowledges less has not joined it.
+    /// The length of the log when the view began. A voter that acknowledges less has not joined the view.
     started: u64,
     /// What is known of each voter, this replica too.
     peers: Vec<Peer>,
@@ -154,10 +151,9 @@ struct Asked {
     since: Time,
 }
 
-/// A log that is being got.
+/// A log transfer in progress.
 #[derive(Debug, Clone, Hash)]
 struct Gather {
-    /// From whom.
     from: ReplicaId,
     /// The end of what both logs have; `None` before the first part names it.
     prior: Option<Point>,
@@ -185,7 +181,6 @@ impl Gather {
 struct Report {
     /// The last view whose log was held in full.
     normal: View,
-    /// How long the log is.
     length: u64,
 }
 
@@ -217,7 +212,7 @@ impl Protocol for Viewstamped {
         Self::start(boot, cx)
     }
 
-    /// The one door. Each arm is one call, so that this is the table of contents.
+    /// The single entry point. Each arm is one call, so that this is the table of contents.
     fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>) {
         match input {
             Input::Submit(value) => self.submit(value, cx),
@@ -281,7 +276,7 @@ impl Viewstamped {
             return;
         }
         match message {
-            // These concern no view, or one in which nobody is yet.
+            // These belong to no view, or to one that nobody has entered yet.
             Message::Read { id } => self.asked_to_read(from, id, cx),
             Message::Length { id, length } => self.told_length(from, id, length, cx),
             Message::StartViewChange { view } => self.wished(from, view, cx),
@@ -289,7 +284,7 @@ impl Viewstamped {
         }
     }
 
-    /// Takes what somebody says in a view: not in an earlier one than this replica's, and in a later one only after promising to it.
+    /// Handles a message of a view. Answers one of an earlier view with `Newer`, and promises to a later view first.
     fn receive_in_view(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
         let Some(view) = message.view() else { return };
         if view < self.view {

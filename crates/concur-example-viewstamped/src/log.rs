@@ -1,9 +1,9 @@
-//! The entries that are kept, from a base on: what is before it is forgotten, and executed state stands for it.
+//! The log from its truncation point (the base) on. The applied state replaces the entries before it.
 
 use super::{Entry, Point};
 use std::collections::VecDeque;
 
-/// A log whose first entries may be forgotten. Positions are counted from the start of the epoch.
+/// A log whose first entries may be truncated. Positions are counted from the start of the epoch.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Log {
     base: Point,
@@ -17,12 +17,12 @@ impl Log {
         self.base.length
     }
 
-    /// What is forgotten.
+    /// The truncated prefix.
     pub(super) fn base_point(&self) -> Point {
         self.base
     }
 
-    /// How many entries there are, forgotten ones included.
+    /// How many entries there are, truncated ones included.
     pub(super) fn length(&self) -> u64 {
         self.base.length + self.entries.len() as u64
     }
@@ -37,7 +37,7 @@ impl Log {
         Point { view: self.entries.back().map_or(self.base.view, |entry| entry.view), length: self.length() }
     }
 
-    /// The prefix of this length, unless its end is forgotten or not there yet.
+    /// The prefix of this length, unless its end is truncated or not there yet.
     pub(super) fn point(&self, length: u64) -> Option<Point> {
         if length == self.base.length {
             return Some(self.base);
@@ -61,7 +61,7 @@ impl Log {
         self.entries.iter().skip(skip)
     }
 
-    /// The entries from a position on, as many as fit into so many bytes, but at least one if there is one.
+    /// The entries from a position on, as many as fit into `bytes_max`, but at least one if there is one.
     pub(super) fn from(&self, position: u64, bytes_max: usize) -> Vec<Entry> {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
@@ -72,14 +72,13 @@ impl Log {
         self.iter_from(position).take_while(fits).cloned().collect()
     }
 
-    /// Appends one entry.
     pub(super) fn push(&mut self, entry: Entry) {
         assert!(entry.view >= self.end().view, "views never fall along a log");
         self.bytes += entry.value.size_bytes() as u64;
         self.entries.push_back(entry);
     }
 
-    /// Cuts the log to this length and hands out what was behind it.
+    /// Cuts the log to this length and returns the entries after it.
     pub(super) fn truncate(&mut self, length: u64) -> Vec<Entry> {
         assert!(length >= self.base.length, "what is forgotten was executed, and is never cut off");
         let keep = usize::try_from(length - self.base.length).expect("a position in memory").min(self.entries.len());
@@ -88,12 +87,12 @@ impl Log {
         cut
     }
 
-    /// Forgets everything; the log begins here.
+    /// Drops all entries; the log begins at `base`.
     pub(super) fn reset(&mut self, base: Point) {
         *self = Self { base, ..Self::default() };
     }
 
-    /// Entries below `floor` are kept only for replicas that lag: the oldest go, until at most so many bytes are kept.
+    /// Entries below `floor` are kept only for replicas that lag: drops the oldest of them until at most `bytes_max` are kept.
     pub(super) fn forget(&mut self, floor: u64, bytes_max: usize) {
         while self.base.length < floor
             && self.bytes > bytes_max as u64

@@ -17,11 +17,11 @@ impl View {
     }
 }
 
-/// The order of a decided slot is the view in which it was first proposed. Execution has no use for it; it comes back in the mark
-/// of a state that a peer sends, and says there which log the state stands for.
+/// The order of a decided slot is the view in which it was first proposed. Applying does not need it. It comes back in the mark of a peer's
+/// snapshot, where it says which log the snapshot replaces.
 impl Order for View {}
 
-/// What stands at one position of a log. The value is shared, so that the log, the record and the messages hold one copy.
+/// One entry of a log. The value is shared, so that the log, the record and the messages hold one copy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Entry {
     /// The view whose primary put it there first.
@@ -30,8 +30,8 @@ pub struct Entry {
     pub value: Arc<Value>,
 }
 
-/// A prefix of a log: its length, and the view of its last entry. Two logs that both have a point are equal up to it, since the
-/// primary of a view puts one entry at a position, behind a log that does not change any more below it.
+/// A prefix of a log: its length, and the view of its last entry. Two logs that both have a point are equal up to it, since the primary of
+/// a view puts one entry at a position, and its log below that position never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Point {
     /// The view of the last entry; 0 if there is none.
@@ -40,12 +40,12 @@ pub struct Point {
     pub length: u64,
 }
 
-/// What replicas send each other. Whatever names a view, but for a wish, is said by somebody who has promised to that view.
+/// What replicas send each other. The sender of a message that names a view has promised to that view, except for `StartViewChange`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// I do not hear the primary, and would go over to this view. Binds nobody.
+    /// I do not hear the primary, and ask for this view. Binds nobody.
     StartViewChange {
-        /// The view that is wished for.
+        /// The requested view.
         view: View,
     },
     /// I have left all earlier views. To the primary of the view.
@@ -70,13 +70,13 @@ pub enum Message {
     NewState {
         /// The view.
         view: View,
-        /// What it follows.
+        /// The prefix that the entries follow.
         prior: Point,
         /// The part.
         entries: Vec<Entry>,
-        /// The log that the view begins with has so many.
+        /// The length of the log that the view begins with.
         until: u64,
-        /// So many are decided.
+        /// How many entries are decided.
         decided: u64,
     },
     /// The view has begun: get its log, if you lack it.
@@ -84,7 +84,7 @@ pub enum Message {
         /// The view.
         view: View,
     },
-    /// Put these behind what you have. Within a view no log conflicts with the primary's, so that a position says enough.
+    /// Append these entries. Within a view no log conflicts with the primary's, so a position is enough.
     Prepare {
         /// The view.
         view: View,
@@ -92,7 +92,7 @@ pub enum Message {
         at: u64,
         /// The entries.
         entries: Vec<Entry>,
-        /// So many are decided: the paper's commit-number.
+        /// How many entries are decided: the paper's commit-number.
         decided: u64,
     },
     /// My log is the primary's up to this length, durably.
@@ -102,18 +102,18 @@ pub enum Message {
         /// How long it is.
         length: u64,
     },
-    /// The primary lives, and so many are decided.
+    /// The primary's heartbeat, with its commit-number.
     Commit {
         /// The view.
         view: View,
-        /// How many.
+        /// How many entries are decided.
         decided: u64,
     },
-    /// What you lack is no longer in my log: fetch my state.
+    /// I have truncated what you lack: fetch my snapshot.
     Behind {
         /// The view.
         view: View,
-        /// The state covers this many at least.
+        /// The snapshot covers at least this many entries.
         base: u64,
     },
     /// The view that you speak of is over.
@@ -136,7 +136,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// The view in which it is said, if it is said in one.
+    /// The view that the message was sent in, if it belongs to one.
     pub fn view(&self) -> Option<View> {
         match *self {
             Self::StartViewChange { .. } | Self::Read { .. } | Self::Length { .. } => None,
@@ -162,12 +162,12 @@ impl Urgent for Message {
 /// What must survive a crash.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Record {
-    /// Nothing of an earlier view is taken any more.
+    /// A promise to accept nothing of an earlier view.
     View {
         /// The view.
         view: View,
     },
-    /// The log of this view is held in full: what stood from `at` on gives way to these entries.
+    /// The replica holds this view's log in full: these entries replace those from `at` on.
     Start {
         /// The view.
         view: View,
@@ -183,19 +183,19 @@ pub enum Record {
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// The log begins here and is empty: executed state stands for everything before.
+    /// The log begins here and is empty: applied state stands for everything before.
     Base {
         /// What the state covers.
         point: Point,
     },
 }
 
-/// What can be waited for.
+/// The timers of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The primary was not heard for too long, or a view did not begin.
+    /// The election timeout: the primary was silent for too long, or a view did not begin.
     Patience,
-    /// The primary's next sign of life; everybody's next attempt at what was not answered.
+    /// The heartbeat interval: the primary sends a heartbeat, and every replica retries unanswered requests.
     Pulse,
 }
 

@@ -1,7 +1,8 @@
 //! Normal operation (§4.1): the primary orders what is proposed, backups append it and acknowledge.
 //!
-//! What is appended streams to every backup that has come so far, a bounded number of entries ahead of its acknowledgements. What
-//! is not acknowledged for a while is sent again from there. Nothing says which entry it follows: within a view a position does.
+//! The primary streams new entries to every backup that has caught up, a bounded number ahead of its acknowledgements. If they stay
+//! unacknowledged for a while, it resends from the last acknowledgement. A message does not name the preceding entry: within a view a
+//! position is enough.
 
 use super::{Entry, Message, Record, Role, STEPPED_DOWN, Timer, View, Viewstamped};
 use concur_core::{Context, Phase, REPLICAS_MAX, Refusal, ReplicaId, ReplicaSet, Time, Value};
@@ -14,7 +15,6 @@ const AHEAD_MAX: u64 = 256;
 /// What a primary knows of one voter.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Peer {
-    /// Who.
     pub(super) id: ReplicaId,
     /// Its log is the primary's up to here, durably; `None` before it joins the view.
     pub(super) acknowledged: Option<u64>,
@@ -32,7 +32,7 @@ impl Peer {
         self.acknowledged.is_some_and(|acknowledged| self.next < length && self.next < acknowledged.saturating_add(AHEAD_MAX))
     }
 
-    /// What was sent and not acknowledged is sent again.
+    /// Rewinds to the last acknowledgement, so that the primary resends what follows.
     fn go_back(&mut self, now: Time) {
         self.next = self.acknowledged.unwrap_or(self.next);
         self.progressed = now;
@@ -40,8 +40,8 @@ impl Peer {
 }
 
 impl Viewstamped {
-    /// Takes a batch or seal up, or says who can. One that is in the log and undecided is not appended again; one that was executed
-    /// is recognised when it is executed.
+    /// Proposes a batch or reconfiguration entry, or says who can. One that is in the log and undecided is not appended again; the replica
+    /// recognises one that it has applied before.
     pub(super) fn submit(&mut self, value: Value, cx: &mut Context<Self>) {
         let Some(id) = value.id() else { return };
         let undecided = self.log.length() - self.decided;
@@ -67,7 +67,7 @@ impl Viewstamped {
         self.replicate(cx);
     }
 
-    /// Says how much of the view's log is here. It is held until that is durable, to oneself as to others.
+    /// Acknowledges the length of this log. The message waits until the log is durable, even if it goes to this replica itself.
     pub(super) fn acknowledge(&self, to: ReplicaId, cx: &mut Context<Self>) {
         cx.send(ReplicaSet::one(to), Message::PrepareOk { view: self.view, length: self.log.length() });
     }
@@ -92,8 +92,7 @@ impl Viewstamped {
         }
     }
 
-    /// The primary's entries. What this log has already is passed over; what comes before its turn, since links reorder, is held
-    /// until what is between has come.
+    /// Handles the primary's entries. Skips those that this log has, and holds those that arrive out of order until the gap is filled.
     pub(super) fn prepare(&mut self, at: u64, entries: Vec<Entry>, decided: u64, cx: &mut Context<Self>) {
         if let Role::Backup = self.role {
             let length = self.log.length();
@@ -105,7 +104,7 @@ impl Viewstamped {
         self.heard_primary(decided, cx);
     }
 
-    /// Appends what has its turn now.
+    /// Appends the held entries that continue the log.
     fn append_early(&mut self, cx: &mut Context<Self>) {
         let at = self.log.length();
         let mut fresh = Vec::new();
@@ -119,7 +118,7 @@ impl Viewstamped {
         self.early = self.early.split_off(&self.log.length());
     }
 
-    /// Whether entries may stand behind one of view `last`: views never fall along a log, and none is later than the present one.
+    /// Whether entries may follow one of view `last`: views never fall along a log, and none is later than the present one.
     pub(super) fn continues(&self, last: View, entries: &[Entry]) -> bool {
         let mut last = last;
         entries.iter().all(|entry| {
@@ -129,7 +128,7 @@ impl Viewstamped {
         })
     }
 
-    /// The primary lives, and so many are decided. A backup says how much it has; who has not joined the view does so.
+    /// Handles the primary's heartbeat. A backup acknowledges its log; a replica that has not joined the view joins it.
     pub(super) fn heard_primary(&mut self, decided: u64, cx: &mut Context<Self>) {
         let Some(primary) = self.turn else { return };
         if let Role::Primary(_) = self.role {
@@ -149,7 +148,7 @@ impl Viewstamped {
         self.fetch_lacking(cx);
     }
 
-    /// A voter has so much of the view's log, this replica itself included.
+    /// A voter, possibly this replica, acknowledges `length` entries of the view's log.
     pub(super) fn prepared(&mut self, from: ReplicaId, length: u64, cx: &mut Context<Self>) {
         let end = self.log.length();
         let Role::Primary(primary) = &mut self.role else { return };
@@ -171,7 +170,7 @@ impl Viewstamped {
         self.replicate(cx);
     }
 
-    /// Time for a sign of life, and for what was not answered.
+    /// The heartbeat timer fired: sends the primary's heartbeat and retries unanswered requests.
     pub(super) fn pulse(&mut self, cx: &mut Context<Self>) {
         cx.arm(Timer::Pulse, cx.config.heartbeat);
         self.read_again(cx);
@@ -206,8 +205,8 @@ impl Viewstamped {
         self.replicate(cx);
     }
 
-    /// Whether the primary should go on: it hears a quorum, and its own disk keeps up. (Its own acknowledgement is held until what it
-    /// speaks of is durable, so that silence from itself is a stalled disk.)
+    /// Check-quorum: whether the primary hears a quorum and its own disk keeps up. (Its own acknowledgement waits until the entries are
+    /// durable, so a missing one means a stalled disk.)
     fn keeps_quorum(&self, cx: &Context<Self>) -> bool {
         let Role::Primary(primary) = &self.role else { return false };
         let heard = primary.those(|peer| cx.now.since(peer.heard) < cx.config.election);
@@ -231,7 +230,7 @@ fn proposals_max(cx: &Context<Viewstamped>) -> u64 {
     (cx.config.window_max.max(1) * REPLICAS_MAX) as u64
 }
 
-/// How long an unacknowledged entry is waited for.
+/// How long the primary waits for an acknowledgement.
 fn overdue(cx: &Context<Viewstamped>) -> Duration {
     (cx.config.election / 4).max(cx.config.heartbeat * 2)
 }

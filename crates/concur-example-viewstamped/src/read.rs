@@ -1,8 +1,8 @@
-//! Reads: which frontier makes one linearizable.
+//! Quorum reads: which frontier makes a read linearizable.
 //!
-//! Whatever was decided before the read came is held by a quorum that acknowledged it, and a log never becomes shorter than what its
-//! replica acknowledged and was decided. So the longest log of any set that meets those quorums covers it. A replica asks everybody,
-//! waits for such a set, then until as much is decided here, and serves the read itself; the primary is not needed for it.
+//! A quorum has acknowledged every entry that was decided before the read came, and no log loses a decided entry that its replica
+//! acknowledged. So the longest log of any set that intersects those quorums covers them all. A replica asks everybody, waits for the
+//! answers of such a set, waits until it has decided that many entries, and serves the read itself, without the primary.
 
 use super::{Message, READ, Viewstamped};
 use crate::Asked;
@@ -35,7 +35,7 @@ impl Viewstamped {
         }
     }
 
-    /// Answers the reads for which enough was heard, and enough is decided.
+    /// Grants each read that has a quorum of answers and whose read index is decided here.
     pub(super) fn serve_reads(&mut self, cx: &mut Context<Self>) {
         let quorums = &cx.config.quorums;
         let ready = |asked: &Asked| asked.length <= self.decided && quorums.is_quorum(Phase::Prepare, asked.answered);
@@ -48,8 +48,7 @@ impl Viewstamped {
         }
     }
 
-    /// Asks again for what was not answered, and gives up what waited for an election timeout: what it waits for may have lost its
-    /// place in the log.
+    /// Retries unanswered reads, and gives up those older than an election timeout: the entry that they wait for may have been replaced.
     pub(super) fn read_again(&mut self, cx: &mut Context<Self>) {
         let (now, election, others) = (cx.now, cx.config.election, cx.config.others());
         self.reads.retain(|&id, asked| {

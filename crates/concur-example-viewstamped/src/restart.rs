@@ -1,4 +1,4 @@
-//! Starting from records, and what has to be kept of what was persisted.
+//! Restarting from records, and the records that a checkpoint must keep.
 
 use super::{
     Entry, Point, Record, Role, Timer, View, Viewstamped, Waiting,
@@ -92,8 +92,8 @@ impl Viewstamped {
         Ok(())
     }
 
-    /// Brings the log and the executed state together. The state may be ahead of the log, which then begins there; or behind what
-    /// the log keeps, and then it has to be fetched.
+    /// Brings the log and the applied state together. The state may be ahead of the log, which then begins there; or behind what the log
+    /// keeps, and then the replica fetches a snapshot.
     fn meet(&mut self, mark: &Mark<View>, cx: &mut Context<Self>) -> Result<(), Corrupt> {
         let executed = match mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => Point::default(),
@@ -112,7 +112,7 @@ impl Viewstamped {
         Ok(())
     }
 
-    /// What a voter is when it starts: a backup of its view if it holds its log, one that waits if not.
+    /// Chooses a starting voter's role: backup if it holds its view's log, waiting otherwise.
     fn begin(&mut self, first: Option<ReplicaId>, fresh: bool, cx: &mut Context<Self>) {
         cx.arm(Timer::Pulse, cx.config.heartbeat);
         match first.and_then(|first| first_view(first, cx)) {
@@ -126,7 +126,7 @@ impl Viewstamped {
         if self.normal == self.view && self.view > View(0) {
             self.role = Role::Backup;
         }
-        // Where nobody has been primary yet, nobody need be waited for.
+        // In view 0 there is no primary to wait for.
         let patience = if self.view == View(0) { draw(cx, cx.config.election) } else { draw_patience(cx) };
         self.wait(patience, cx);
         self.wait_on(cx);

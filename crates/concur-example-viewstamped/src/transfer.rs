@@ -1,8 +1,8 @@
-//! Getting what others have: a part of a log (§5.2), or the state behind it.
+//! State transfer: getting a part of a log (§5.2) or a snapshot from another replica.
 //!
-//! A log is asked for in two cases, and nothing but the source differs: the primary of a view that has not begun gets the best log
-//! of those who promised, which does not change while they wait; everybody else gets the primary's. Parts are collected beside the
-//! own log and replace its end all at once: a log that is half one's own and half another's would be neither view's.
+//! A replica asks for a log in two cases, which differ only in the source. The primary of a view that has not begun gets the best log of
+//! those that promised, which does not change while they wait. Every other replica gets the primary's. The replica collects the parts
+//! beside its own log and replaces the end of that log in one step: a mix of two logs would belong to neither view.
 
 use super::{BEST_LOG_TAKEN, Entry, Message, Point, Record, Role, STATE_TAKEN, View, Viewstamped, Waiting};
 use crate::Gather;
@@ -19,7 +19,7 @@ impl Viewstamped {
         }
     }
 
-    /// Asks for what comes next.
+    /// Asks the source for the next part.
     pub(super) fn ask(&self, cx: &mut Context<Self>) {
         let Role::Waiting(Waiting { gather: Some(gather), .. }) = &self.role else { return };
         let decided = self.log.point(self.decided).expect("what is decided is at or above the base");
@@ -28,7 +28,7 @@ impl Viewstamped {
         cx.send_after(self.promised, ReplicaSet::one(gather.from), Message::GetState { view: self.view, end, decided });
     }
 
-    /// Somebody lacks something of this log. It is sent by the primary, and to the primary by whoever waits for it.
+    /// Sends a replica what it lacks of this log. The primary serves anybody; a waiting replica serves only the primary.
     pub(super) fn asked_for_state(&mut self, from: ReplicaId, end: Point, decided: Point, cx: &mut Context<Self>) {
         let until = match &self.role {
             Role::Primary(primary) => primary.started,
@@ -38,15 +38,15 @@ impl Viewstamped {
         let (view, to) = (self.view, ReplicaSet::one(from));
         if let Some(prior) = [end, decided].into_iter().find(|&point| self.log.has(point)) {
             let entries = self.log.from(prior.length, cx.config.message_bytes_max);
-            // Of a log that waits the promise told only what was durable; and a primary does not lead this view after a restart.
+            // A waiting replica reported only what was durable, and a primary does not lead this view after a restart.
             cx.send_after(self.promised, to, Message::NewState { view, prior, entries, until, decided: self.decided });
         } else if decided.length < self.log.base() {
-            // What it speaks of is executed here, durably.
+            // Everything below the base is durably applied here.
             cx.send_after(self.promised, to, Message::Behind { view, base: self.log.base() });
         }
     }
 
-    /// A part of the log that is being got.
+    /// Handles one part of the log transfer.
     pub(super) fn new_state(
         &mut self,
         from: ReplicaId,
@@ -85,7 +85,7 @@ impl Viewstamped {
         self.hold(at, entries, decided, cx);
     }
 
-    /// The other does not keep what is lacked here: its state is fetched, unless it came in the meantime.
+    /// The source has truncated what this replica lacks: fetches its snapshot, unless the state arrived in the meantime.
     pub(super) fn behind(&mut self, from: ReplicaId, base: u64, cx: &mut Context<Self>) {
         let has = match self.role {
             Role::Primary(_) => return,
@@ -99,7 +99,7 @@ impl Viewstamped {
         }
     }
 
-    /// State came from a peer and is durable.
+    /// A peer's snapshot is installed and durable.
     pub(super) fn installed(&mut self, mark: &Mark<View>, cx: &mut Context<Self>) {
         let Some(executed) = point_of(mark).filter(|_| mark.frontier.epoch == cx.config.epoch) else { return };
         self.lacking &= executed.length < self.log.base();
@@ -109,11 +109,11 @@ impl Viewstamped {
         }
         let primary = self.turn.filter(|&id| id != cx.config.me);
         match &mut self.role {
-            // The state is of a later view than this replica knows.
+            // The snapshot is of a later view than this replica knows.
             _ if executed.view > self.view => self.promise(executed.view, cx),
             // It was decided in a later view, though proposed in an earlier one: nothing can be decided in this one any more.
             Role::Primary(_) if replaced => self.promise(self.view.next(), cx),
-            // Whether the state continues the view's log only the primary can say.
+            // Only the primary can say whether the snapshot continues the view's log.
             Role::Backup if replaced => {
                 self.role = Role::Waiting(Waiting { gather: primary.map(Gather::new), ..Waiting::default() });
                 self.early.clear();
@@ -131,8 +131,8 @@ impl Viewstamped {
         self.serve_reads(cx);
     }
 
-    /// Everything up to this point is decided, and executed here. The log is kept if it has the point; if not, what it holds is
-    /// behind or conflicts, nothing from there on can have been decided with it, and it begins anew at the point.
+    /// Everything up to this point is decided, and applied here. The log is kept if it has the point; if not, what it holds is behind or
+    /// conflicts, nothing from there on can have been decided with it, and it begins anew at the point.
     ///
     /// The last view held in full stays what it was. That claims too little for a log that now begins with what a later view decided,
     /// and so no harm: had anything been decided since, somebody in every quorum claims a later view.
@@ -152,13 +152,14 @@ impl Viewstamped {
         replaces
     }
 
-    /// Execution waits for something that this log no longer has.
+    /// The replica waits to apply an entry that this log has truncated.
     pub(super) fn fetch_if_lost(&mut self, instance: Instance, cx: &mut Context<Self>) {
         self.lacking |= instance.number < self.log.base();
         self.fetch_lacking(cx);
     }
 
-    /// Asks for the state that the log's base stands for, if it is not here: the primary, or if that is this replica, whoever has most.
+    /// Fetches a snapshot if the applied state does not reach the log's base. Asks the primary or, if this replica is the primary, the peer
+    /// that has most.
     pub(super) fn fetch_lacking(&self, cx: &mut Context<Self>) {
         let from = match &self.role {
             _ if !self.lacking => return,
@@ -174,7 +175,7 @@ impl Viewstamped {
     }
 }
 
-/// What is executed, if the mark can be one of this protocol's.
+/// The applied prefix, if the mark can be one of this protocol's.
 pub(super) fn point_of(mark: &Mark<View>) -> Option<Point> {
     match mark.frontier.below(LaneId(0)) {
         0 => Some(Point::default()),

@@ -1,8 +1,9 @@
-//! Changing the view (§4.2): wishes, promises, and the log that the next view begins with.
+//! Changing the view (§4.2): requests, promises, and the log that the next view begins with.
 //!
-//! A wish binds nobody. A promise does: it is durable before it is told, and whoever made it takes nothing of earlier views any more.
-//! Everything that was decided in one is held, durably, by a quorum whose replicas had that view's whole log, and one of them is
-//! among those who promise; so the best log of a quorum, by the last view held in full and then by length, has all of it.
+//! A request for a view (a *wish* in the code) binds nobody. A promise does: a replica makes it durable before sending it, and then accepts
+//! nothing of earlier views. Every entry decided in such a view is durable at a quorum whose replicas had that view's whole log, and one of
+//! them is among those that promise. So the best log of a quorum, by the last view held in full and then by length, has every decided
+//! entry.
 
 use super::{
     Entry, Gather, HANDED_OVER, JOINED, Message, PROMISED, Primary, Record, Role, STARTED, SUFFIX_CUT, SUSPECTED, Timer, View, Viewstamped,
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl Viewstamped {
-    /// The patience timer is due. It is not armed again for each sign of life, so what was heard since counts first.
+    /// The election timer fired. Heartbeats do not rearm it, so this first checks when the primary was heard last.
     pub(super) fn lose_patience(&mut self, cx: &mut Context<Self>) {
         let until = self.heard + self.patience;
         match self.role {
@@ -32,15 +33,15 @@ impl Viewstamped {
         }
     }
 
-    /// Tells the others what this replica wishes for, if it does.
+    /// Sends this replica's request for a view, if it has one.
     pub(super) fn wish_again(&self, cx: &mut Context<Self>) {
         if let Some(&view) = self.wishes.get(&cx.config.me) {
-            // A wish binds nobody, so that nothing has to be durable first.
+            // A request binds nobody, so nothing has to be durable first.
             cx.send_after(Ticket(0), cx.config.others(), Message::StartViewChange { view });
         }
     }
 
-    /// Somebody does not hear the primary. It counts once this replica does not either.
+    /// A replica asks for a view because it does not hear the primary. The request counts once this replica does not hear it either.
     pub(super) fn wished(&mut self, from: ReplicaId, view: View, cx: &mut Context<Self>) {
         if view <= self.view {
             return cx.send(ReplicaSet::one(from), Message::Newer { view: self.view });
@@ -60,7 +61,7 @@ impl Viewstamped {
         }
     }
 
-    /// Leaves every earlier view for ever, and tells the primary of this one what there is.
+    /// Leaves every earlier view for ever, and reports the log to the primary of this one.
     pub(super) fn promise(&mut self, view: View, cx: &mut Context<Self>) {
         assert!(view > self.view, "views only grow");
         cx.note(PROMISED, None);
@@ -74,7 +75,7 @@ impl Viewstamped {
         self.report(cx);
     }
 
-    /// The view, the record that holds it, and whose turn it is.
+    /// Sets the view, the ticket of its promise, and its primary.
     pub(super) fn enter(&mut self, view: View, promised: Ticket, cx: &Context<Self>) {
         let voters = cx.config.voters();
         let turn = voters.iter().nth((view.0 % voters.len().max(1) as u64) as usize);
@@ -87,7 +88,8 @@ impl Viewstamped {
         cx.arm(Timer::Patience, patience);
     }
 
-    /// Tells whoever's turn it is how good this log is. Held until the promise and the log are durable, to oneself too.
+    /// Tells the view's primary how good this log is. The message waits until promise and log are durable, even if it goes to this replica
+    /// itself.
     fn report(&self, cx: &mut Context<Self>) {
         if let Some(primary) = self.turn {
             let report = Message::DoViewChange { view: self.view, normal: self.normal, length: self.log.length() };
@@ -95,7 +97,7 @@ impl Viewstamped {
         }
     }
 
-    /// Asks again for what was not answered.
+    /// Retries the unanswered requests of a waiting replica.
     pub(super) fn wait_on(&mut self, cx: &mut Context<Self>) {
         let Role::Waiting(waiting) = &self.role else { return };
         if waiting.gather.is_some() {
@@ -115,7 +117,7 @@ impl Viewstamped {
                 waiting.reports.insert(from, report);
                 let promised = waiting.reports.keys().copied().collect();
                 if cx.config.quorums.is_quorum(Phase::Prepare, promised) {
-                    // Of equals this replica's own, which it need not ask for.
+                    // Among equal logs this replica prefers its own, which needs no transfer.
                     let best = waiting.reports.iter().max_by_key(|(id, report)| (**report, **id == me)).map(|(&id, _)| id);
                     self.choose(best.expect("a quorum is not empty"), cx);
                 }
@@ -133,7 +135,7 @@ impl Viewstamped {
         self.ask(cx);
     }
 
-    /// Holds the view's log in full, now that what stands from `at` on gives way to these entries: the view is normal here.
+    /// Replaces the entries from `at` on. The replica then holds the view's log in full, and its status is normal.
     pub(super) fn hold(&mut self, at: u64, entries: Vec<Entry>, decided: u64, cx: &mut Context<Self>) {
         assert!(at >= self.decided, "what is decided never gives way");
         let kept: BTreeSet<BatchId> = entries.iter().filter_map(|entry| entry.value.id()).collect();
@@ -168,7 +170,7 @@ impl Viewstamped {
         self.acknowledge(cx.config.me, cx);
     }
 
-    /// These values lost their places: they will not be decided here unless somebody submits them again.
+    /// These values were cut from the log: they will not be decided here unless somebody submits them again.
     pub(super) fn give_up(&self, cut: Vec<Entry>, kept: &BTreeSet<BatchId>, cx: &mut Context<Self>) {
         let lost: Vec<BatchId> = cut.iter().filter_map(|entry| entry.value.id()).filter(|id| !kept.contains(id)).collect();
         if !lost.is_empty() {
@@ -179,7 +181,7 @@ impl Viewstamped {
         }
     }
 
-    /// The connection to the primary went down: whoever saw it wishes soon, at slightly different times.
+    /// The connection to the primary went down: replicas that notice ask for the next view soon, at slightly different times.
     pub(super) fn peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
         if self.turn == Some(id) && !matches!(self.role, Role::Primary(_)) {
             self.down = true;

@@ -1,4 +1,4 @@
-//! Viewstamped Replication sits the examination.
+//! Viewstamped Replication passes the conformance suite.
 
 use concur_example_viewstamped::Viewstamped;
 
