@@ -1,4 +1,4 @@
-//! Makes a file of what work takes on your machine. `docs/benchmarks.md` says what to measure for it.
+//! Writes a file with the fitted costs of your machine. `docs/benchmarks.md` says what to measure for it.
 
 use concur_sim::load::{Bench, Cost, FittedCost, Load, run};
 use std::error::Error;

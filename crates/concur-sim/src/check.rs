@@ -1,7 +1,7 @@
 //! `concur check` without the program around it: all of an `examples/check.rs`, which builds in seconds and checks a protocol that
 //! need not be registered.
 //!
-//! Not here: what the program adds, as other formats of output.
+//! Not here: what the program adds, such as other output formats.
 
 use crate::fault::Fault;
 use crate::report::Report;
@@ -12,8 +12,8 @@ use std::process::ExitCode;
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
                      ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
-/// Sweeps, or replays one seed, as the flags say, and prints what came out: 0 if every promise was kept, 1 if one was broken or
-/// something not covered, 2 if a checker could not tell, 64 if the flags make no sense.
+/// Sweeps, or replays one seed, as the flags say, and prints the result. Returns 0 if every promise was kept, 1 if one was broken or
+/// something not covered, 2 if a checker could not tell, 64 if the flags are invalid.
 ///
 /// `--strategy` names another protocol than that of `options`.
 pub fn check(options: Options, args: impl IntoIterator<Item = String>) -> ExitCode {

@@ -1,4 +1,4 @@
-//! What every run is held to: each checker by itself, and what they look at.
+//! The checkers that every run must pass, and the records that they inspect.
 
 pub(crate) mod decisions;
 pub(crate) mod history;

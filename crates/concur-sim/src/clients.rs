@@ -1,8 +1,8 @@
 //! Clients: what they ask, whom, how they retry, and the history that they remember.
 //!
-//! A client does one operation after the other. With a session it retries a command whose outcome it does not know, under the same
-//! number, at another node; without one it counts it as unknown and goes on. Reads, and what was refused before anything was done,
-//! are asked again by everyone. Some clients send several commands in a row without waiting, and ask for each once.
+//! A client does one operation after the other. With a session it retries a command whose outcome it does not know, under the same number,
+//! at another node; without one it counts it as unknown and goes on. All clients retry reads, and requests that were refused without
+//! effect. Some clients send several commands in a row without waiting, and never retry them.
 
 use crate::checkers::ledger::Violation;
 use crate::requests;
@@ -21,13 +21,13 @@ use std::time::Duration;
 /// The cluster that tokens name.
 const CLUSTER: u64 = 1;
 
-/// What a write has to come after.
+/// The frontier that a write must follow.
 fn asks(token: &ReadToken, group: usize) -> Option<Frontier> {
     token.asks(Freshness::Causal, CLUSTER, GroupId(group as u64), Epoch(0)).expect("there is one history")
 }
 
 impl World<'_> {
-    /// A client goes on: with what it is doing, or with what comes next.
+    /// A client continues its operation, or begins the next.
     pub(crate) fn act(&mut self, group: usize, index: usize) -> Result<(), Violation> {
         self.send_ahead(group, index);
         let now = self.now;
@@ -74,8 +74,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Sends commands without waiting for answers, as long as another command follows. They are asked for once, so the outcome of some
-    /// stays unknown.
+    /// Sends commands without waiting for answers, as long as another command follows. They are never retried, so the outcome of some stays
+    /// unknown.
     fn send_ahead(&mut self, group: usize, index: usize) {
         let (now, timeout, delay) = (self.now, self.schedule.tuning.election * 4, self.schedule.network.client);
         for _ in 0..self.schedule.tuning.unawaited_max {
@@ -125,7 +125,7 @@ impl World<'_> {
         }
     }
 
-    /// Sends what the client is doing once more.
+    /// Sends the next attempt of the client's current operation.
     fn attempt(&mut self, group: usize, index: usize) {
         let election = self.schedule.tuning.election.as_nanos() as u64;
         let timeout = Duration::from_nanos(self.rng.between(election, 4 * election));
@@ -234,7 +234,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The attempt may have been executed, or may yet be.
+    /// The attempt may have been applied, or may yet be.
     fn in_doubt(&mut self, group: usize, index: usize) {
         let client = &mut self.groups[group].clients[index];
         let doing = client.doing.as_mut().expect("it is in doubt of something");
@@ -255,7 +255,7 @@ impl World<'_> {
         self.met.insert("outcome unknown");
         let client = &mut self.groups[group].clients[index];
         client.doing = None;
-        // If it was executed in a session, it may still be: that number is used.
+        // If it was applied in a session, it may still be: that number is used.
         client.number += 1;
         self.think(group, index);
     }

@@ -1,5 +1,5 @@
-//! What a sweep has met: in how many seeds each fault struck, and each transition was passed. A transition of the swept protocol is
-//! one that was passed by that protocol, whatever other protocols of the run have of the same name.
+//! What a sweep covered: in how many seeds each fault struck and each transition occurred. A transition counts for the swept protocol only
+//! if that protocol made it, even if other protocols of the run have one of the same name.
 
 use crate::fault::Fault;
 use crate::outcome::Outcome;
@@ -8,20 +8,20 @@ use concur_core::Strategy;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// In how many seeds each thing was met.
+/// In how many seeds each thing was covered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// How many seeds there were.
     pub seeds: u64,
-    /// Everything that was met in at least one.
+    /// Everything that was covered in at least one.
     pub met: BTreeMap<&'static str, u64>,
 }
 
-/// From this many seeds on a transition is to be met in [`TRANSITION_SEEDS`] of them.
+/// A sweep of at least this many seeds must cover each transition in [`TRANSITION_SEEDS`] of them.
 const LARGE_SWEEP: u64 = 10_000;
 const TRANSITION_SEEDS: u64 = 100;
 
-/// A group began with sizes of quorums of its own.
+/// A group began with custom quorum sizes.
 pub(crate) const SIZES_CHOSEN: &str = "sizes of quorums chosen";
 
 /// A leader handed over to a preferred voter.
@@ -101,9 +101,9 @@ const EVERYWHERE: &[(&str, Option<Fault>)] = &[
 /// A line of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// What.
+    /// The fault or transition.
     pub name: &'static str,
-    /// In how many seeds it was met.
+    /// In how many seeds it was covered.
     pub seeds: u64,
     /// In how many it has to be.
     pub least: u64,
@@ -118,7 +118,7 @@ impl Coverage {
         }
     }
 
-    /// Counts what another part of the sweep met.
+    /// Counts what another part of the sweep covered.
     pub fn join(&mut self, other: &Coverage) {
         self.seeds += other.seeds;
         for (&name, &seeds) in &other.met {
@@ -126,12 +126,12 @@ impl Coverage {
         }
     }
 
-    /// The table: every enabled fault, and every transition, with what was met of it and what has to be. Where the sweep is too
-    /// small to say anything of something rare, nothing has to be.
+    /// The table: every enabled fault and every transition, with its actual and its required coverage. A sweep that is too small to expect
+    /// something rare need not cover it.
     pub fn lines(&self, strategy: &Strategy, faults: &[Fault]) -> Vec<Line> {
         let seeds = |name| self.met.get(name).copied().unwrap_or(0);
         let enough = if self.seeds >= LARGE_SWEEP { TRANSITION_SEEDS } else { u64::from(self.seeds >= 1_000) };
-        // A sweep of a few kinds of fault need not pass through what others bring about.
+        // A sweep with only some faults need not cover what the others cause.
         let whole = Fault::ALL.iter().all(|fault| faults.contains(fault));
         let fault_least = if self.seeds >= 300 { (self.seeds / 100).max(1) } else { 0 };
         let of_faults = faults.iter().map(|fault| Line { name: fault.name(), seeds: seeds(fault.name()), least: fault_least });

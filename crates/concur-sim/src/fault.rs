@@ -6,7 +6,7 @@ use std::time::Duration;
 
 macro_rules! faults {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal in $group:literal),+ $(,)?) => {
-        /// One kind of trouble.
+        /// One kind of fault.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Fault {
             $($(#[doc = $doc])+ $variant),+
@@ -66,7 +66,7 @@ faults! {
     CrashAtWrite = "crash-at-write" in "crash",
     /// A node loses power between its next sync and what it would have sent.
     CrashAtSync = "crash-at-sync" in "crash",
-    /// Whoever began to lead, or did something else that is rare, is cut off at once, again and again.
+    /// A node that began to lead, or did something else that is rare, is cut off at once, again and again.
     Chase = "chase" in "crash",
     /// A process stands still for longer than any timeout.
     Pause = "pause" in "crash",
@@ -84,11 +84,10 @@ faults! {
     FailedSync = "failed-sync" in "disk",
     /// A write reaches the disk in part and fails; the node stops.
     ShortWrite = "short-write" in "disk",
-    /// A write is lost, and the disk says that it is there: once a later write attests it, a node that starts must refuse the disk.
-    /// Of its very last write a disk can lie so that nobody notices: where no later one was synced before the node starts, it has
-    /// told the truth.
+    /// The disk loses a write and reports success. Once a later write attests the lost one, a starting node must refuse the disk. Nobody
+    /// can detect the loss of the very last write, so the write is not lost if no later one was synced before the node starts.
     LostWrite = "lost-write" in "disk",
-    /// A write goes elsewhere, often over what is durable, and the disk says that it is where it belongs; noticed as a lost one is.
+    /// The disk writes to the wrong place, often over durable data, and reports success. The node detects it like a lost write.
     MisdirectedWrite = "misdirected-write" in "disk",
     /// A byte of what is durable changes while the node is down: it must refuse to vote, or lose nothing.
     FlippedByte = "flipped-byte" in "disk",
@@ -106,17 +105,18 @@ faults! {
     MixedVersions = "mixed-versions" in "versions",
     /// The members begin with a program of an earlier feature level, and are upgraded one after the other; some go back for a while.
     Upgrade = "upgrade" in "versions",
-    /// Members are added, removed, replaced, promoted, rebuilt, weighed and moved, and made to lead.
+    /// Members are added, removed, replaced, promoted, rebuilt, reweighted and moved, and made to lead.
     Change = "change" in "epochs",
-    /// The group goes over to another strategy, and back.
+    /// The group switches to another strategy, and back.
     Switch = "switch" in "epochs",
     /// Members are added that do not vote.
     Observer = "observer" in "epochs",
-    /// A node's disk is emptied: it comes back in another life.
+    /// A node's disk is emptied: it comes back with another incarnation.
     LostDisk = "lost-disk" in "epochs",
-    /// A node's disk becomes what it was at an earlier moment: its peers refuse it.
+    /// A node's disk is replaced by an old copy of itself; its peers refuse it.
     OldCopy = "old-copy" in "epochs",
-    /// A node's disk becomes what it was moments before, when it ran: as often started as its peers have seen, or more often. They refuse it.
+    /// A node's disk is replaced by a copy made moments before, while it ran, which has at least as many starts as its peers have seen.
+    /// They refuse it.
     RecentCopy = "recent-copy" in "disk",
     /// The newest segment of the log is gone while the node is down: it must refuse to start.
     LostSegment = "lost-segment" in "disk",
@@ -143,12 +143,12 @@ impl Fault {
 }
 
 impl Fault {
-    /// Whether it is about who is in.
+    /// Whether it concerns membership or epoch changes.
     pub fn is_of_epochs(self) -> bool {
         self.group() == "epochs"
     }
 
-    /// Whether it came later to the list, and is drawn apart: without it, a seed is what it would be if there were no such thing.
+    /// Whether it is drawn from a separate generator: with it disabled, a seed draws the same run as if it did not exist.
     pub(crate) fn is_apart(self) -> bool {
         let later = matches!(self, Fault::FlippedState | Fault::MixedVersions);
         later || self.is_of_epochs() || self.is_lie() || self.is_alone() || self.is_of_files()
@@ -184,13 +184,13 @@ impl fmt::Display for Fault {
 /// A fault with its time and place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Episode {
-    /// What.
+    /// The kind of fault.
     pub fault: Fault,
     /// From when on, since the start of the run.
     pub start: Duration,
     /// For how long.
     pub lasts: Duration,
-    /// Whom it strikes; for partitions, one side.
+    /// The nodes that it strikes; for partitions, one side.
     pub nodes: ReplicaSet,
     /// How hard, from 1 to 100.
     pub strength: u32,

@@ -17,12 +17,12 @@ use concur_store::log::{MemDisk, WriteFault};
 use std::time::Duration;
 
 impl World<'_> {
-    /// The machines that are in, or were lately.
+    /// The machines that are members, or were lately.
     pub(crate) fn present(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|&node| self.nodes[node].is_member()).collect()
     }
 
-    /// Whom an episode strikes: it was drawn when nobody knew who would be in.
+    /// The nodes that an episode strikes. It was drawn before the membership was known.
     fn strikes(&self, episode: &Episode) -> Struck {
         let present = self.present();
         let places: Vec<usize> =
@@ -186,7 +186,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// An episode leaves one node alone.
+    /// Ends an episode's effect on one node.
     fn relent(&mut self, episode: &Episode, node: usize) -> Result<(), Violation> {
         match episode.fault {
             Fault::Pause | Fault::Suspend if self.nodes[node].paused => self.resume(node),
@@ -326,14 +326,14 @@ impl World<'_> {
         Ok(())
     }
 
-    /// What waited for a process that is gone never comes.
+    /// Drops the events that waited for a process that is gone.
     pub(crate) fn drop_held(&mut self, node: usize) {
         for sent in self.take_held_requests(node) {
             self.never_came(sent.group, sent.by, sent.attempt);
         }
     }
 
-    /// By some seconds, or by an hour and more.
+    /// Makes a wall clock jump by some seconds, or by an hour and more.
     fn jump(&mut self, node: usize, strength: u32) {
         let most = u64::from(strength) * if strength > 66 { 100_000 } else { 100 };
         self.nodes[node].wall_offset_ms += self.rng.below(2 * most) as i64 - most as i64;
@@ -348,7 +348,7 @@ impl World<'_> {
         }
     }
 
-    /// A log that was full takes what there is room for.
+    /// Retries writing to a log that was full.
     fn refill(&mut self, index: usize) {
         if let Some(process) = &mut self.nodes[index].process
             && process.log.refill().is_err()

@@ -1,9 +1,9 @@
 //! The simulator as a measuring instrument: commit latencies where nothing but distance takes time.
 //!
-//! At zero jitter, no disk and no processor time, a commit latency is a closed form of the round-trip matrix, and what is measured
-//! must equal it to the nanosecond. With d(k, s) the k-th smallest round trip from site s, its own 0 counted first: a leader at L
-//! commits a command of a client at s after rtt(s, L) + d(majority, L); a leaderless protocol commits what nothing interferes with
-//! after d(fast quorum, s).
+//! At zero jitter, no disk and no processor time, a commit latency is a closed form of the round-trip matrix, and what is measured must
+//! equal it to the nanosecond. With d(k, s) the k-th smallest round trip from site s, its own 0 counted first: a leader at L commits a
+//! command of a client at s after rtt(s, L) + d(majority, L); a leaderless protocol commits a command without conflicts after d(fast
+//! quorum, s).
 //!
 //! Where the right to propose rotates, a command in slot k waits for its own majority and for everything below k. With nothing else
 //! under way these are the slots since the last used one, which their owners have to skip: s commits after the greater of
@@ -55,7 +55,7 @@ pub struct Measured {
 pub struct Waited {
     /// Until the client's replica knew the write decided, which is what papers call its commit.
     pub committed: Vec<Duration>,
-    /// Until it was answered, and so had been executed, after everything that comes before it.
+    /// Until it was answered, and so had been applied, after everything that comes before it.
     pub answered: Vec<Duration>,
 }
 
@@ -75,7 +75,7 @@ const RTT_MS_MAX: f64 = 3_600_000.0;
 
 impl Topology {
     /// Reads a table: a heading `site,A,B…`, then a line of milliseconds for each site, in any order. Lines that begin with `#` are
-    /// remarks. An error names its line.
+    /// comments. An error names its line.
     pub fn parse(csv: &str) -> Result<Self, String> {
         let lines = csv.lines().zip(1..).filter(|(line, _)| !line.starts_with('#') && !line.trim().is_empty());
         let mut lines = lines.map(|(text, line)| (line, text.split(',').map(str::trim)));
@@ -152,8 +152,8 @@ impl Topology {
         }
     }
 
-    /// After how long the slow path of two commands that meet is through at `site`, if it begins with the first answer of a slow
-    /// quorum that knows of `other`'s command, both having been proposed at once.
+    /// After how long the slow path of two conflicting commands ends at `site`, if it begins with the first answer of a slow quorum that
+    /// knows of `other`'s command, both having been proposed at once.
     pub fn slow(&self, quorums: &QuorumSystem, site: usize, other: usize) -> Duration {
         let slow = self.nearest(quorums.size(Phase::Accept), site);
         let learned = |&via: &usize| via != site && self.rtt[other][via] < self.rtt[site][via];
@@ -180,7 +180,7 @@ impl Topology {
     }
 }
 
-/// Calls what measures, and answers what kept it from ending: over long round trips writes outlast the clients' timeouts.
+/// Calls `measure`, or returns the violation that kept it from ending: over long round trips writes outlast the clients' timeouts.
 pub fn attempt<T>(measure: impl FnOnce() -> T) -> Result<T, Violation> {
     guarded(measure)
 }
@@ -242,7 +242,7 @@ fn loops(schedule: &Schedule, writes: usize) -> (Option<ReplicaId>, Vec<Waited>)
     (leader, world.groups[0].clients.iter().zip(&schedule.clients).map(waited).collect())
 }
 
-/// What a client waited that is the only one of its replica, which makes a batch of each of its writes, one after the other.
+/// The latencies of a replica's only client. The replica makes one batch for each of its writes, in order.
 fn waited(history: &[Event], home: ReplicaId, commits: &[(Time, BatchId)]) -> Waited {
     let mut of_it: Vec<&(Time, BatchId)> = commits.iter().filter(|(_, batch)| batch.origin == home).collect();
     of_it.dedup_by_key(|(_, batch)| *batch);

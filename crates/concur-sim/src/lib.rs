@@ -22,8 +22,8 @@
 //! [`latency`] measures commit latencies, which must equal closed forms. [`check_strategy!`] combines all this with small worlds of
 //! a protocol alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
-//! `schedule` (drawn from the seed) and `fault` say what happens; `world` is the state of a run, with its queue. On it work
-//! `nodes`, which drive the replicas, `faults`, the `operator`, `clients`, and `checkers`. `run` takes one event after the other off the queue.
+//! `schedule` (drawn from the seed) and `fault` say what happens; `world` is the state of a run, with its queue. `nodes` (which drive the
+//! replicas), `faults`, `operator`, `clients` and `checkers` work on that state. `run` takes one event after the other off the queue.
 //!
 //! The same seed gives the same bytes on any machine: nothing here iterates a hash map, reads a clock or shares anything between
 //! runs.

@@ -1,14 +1,15 @@
-//! Against the literature: what each protocol's writes take by site, beside the closed form and what papers printed.
+//! Compares each protocol's write latency by site with its closed form and with published results.
 //!
-//! *Alone* is the median of a client's writes that nothing meets; without jitter it equals the closed form. *Contended* are medians
-//! of a loop of writes of all sites to one key: until the client's replica knows of the decision, which papers call commit, and until
-//! the answer, which follows execution. What was printed was measured on machines, which take time as well, over distances that change.
+//! *Alone* is the median of a client's writes without conflicts; without jitter it equals the closed form. *Contended* are medians of a
+//! loop of writes of all sites to one key: until the client's replica knows of the decision, which papers call commit, and until the
+//! answer, which follows once the write is applied. The papers measured on real machines, which take time as well, over distances that
+//! change.
 
 use crate::latency::{Topology, Waited, alone, contend, measure, quorums};
 use concur_core::Strategy;
 use std::time::Duration;
 
-/// What was printed of the published tables of round trips, by the table's name.
+/// The papers' results for each published table of round trips, by the table's name.
 pub const PRINTED: &[(&str, &str)] = &[
     ("sosp13-3", include_str!("../topologies/sosp13-3.published.csv")),
     ("sosp13-5", include_str!("../topologies/sosp13-5.published.csv")),
@@ -17,7 +18,7 @@ pub const PRINTED: &[(&str, &str)] = &[
 /// A line of a paper's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Printed {
-    /// The protocol's word.
+    /// The protocol's name.
     pub strategy: String,
     /// The site that led, if one did.
     pub leader: Option<String>,
@@ -40,22 +41,22 @@ pub struct Line {
     pub site: String,
     /// Until the answer, with nothing in its way: the median over writes and seeds.
     pub alone: Duration,
-    /// What the distances say of the same.
+    /// The closed form of `alone`.
     pub closed_form: Duration,
     /// Until the commit, where all sites write one key in a loop: the median over writes and seeds.
     pub committed: Duration,
     /// Until the answer, in the same loop.
     pub answered: Duration,
-    /// What a paper printed.
+    /// The published result.
     pub printed: Option<Printed>,
 }
 
-/// A cell that is further from what was printed than [`tolerance`] allows, and why.
+/// A cell that is further from the published result than [`tolerance`] allows, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exception {
     /// The table's name.
     pub topology: &'static str,
-    /// The protocol's word.
+    /// The protocol's name.
     pub strategy: &'static str,
     /// The site of the client.
     pub site: &'static str,
@@ -65,7 +66,7 @@ pub struct Exception {
     pub why: &'static str,
 }
 
-/// Every cell that is further from what was printed than [`tolerance`] allows.
+/// Every cell that is further from the published result than [`tolerance`] allows.
 pub fn exceptions() -> Vec<Exception> {
     let lines = include_str!("../topologies/exceptions.csv").lines().filter(|line| !line.starts_with('#')).skip(1);
     let exception = |line: &'static str| {
@@ -83,24 +84,24 @@ const ALONE: usize = 5;
 const WRITES: usize = 41;
 /// How many seeds are measured.
 const SEEDS: usize = 3;
-/// Among how many seeds those are looked for in which the right site leads.
+/// How many seeds are searched for those in which the right site leads.
 const SEEDS_MAX: u64 = 2_000;
 
-/// How far a measurement may be from what was printed, as a percentage of that: where some distances were inferred from a paper's
+/// How far a measurement may be from the published result, as a percentage of that: where some distances were inferred from a paper's
 /// pictures, as the one with five sites, more than where all were printed.
 pub fn tolerance(topology: &Topology) -> u32 {
     if topology.sites.len() == 3 { 5 } else { 10 }
 }
 
 impl Line {
-    /// What was measured beside what was printed: without conflicts, or with.
+    /// What was measured beside the published result: without conflicts, or with.
     pub fn beside(&self, contended: bool) -> Option<(Duration, Duration)> {
         let printed = self.printed.as_ref()?;
         if contended { Some((self.committed, printed.contended?)) } else { Some((self.alone, printed.alone?)) }
     }
 }
 
-/// What was printed for the table of this name.
+/// The published results for the table of this name.
 pub fn printed(name: &str) -> Vec<Printed> {
     let csv = PRINTED.iter().find(|(known, _)| *known == name).map_or("", |(_, csv)| csv);
     let lines = csv.lines().filter(|line| !line.starts_with('#')).skip(1);
@@ -115,8 +116,8 @@ fn line(text: &str) -> Option<Printed> {
     Some(Printed { strategy, leader: Some(leader).filter(|name| !name.is_empty()), site, alone: millis(), contended: millis() })
 }
 
-/// Measures a protocol at every site, with whoever led in what was printed as the leader, or else whoever serves all sites best; if
-/// that one leads in no seed, with whoever leads in the first.
+/// Measures a protocol at every site. The leader is the paper's, or else the site that serves all sites best; if that site leads in no
+/// seed, it is the leader of the first seed.
 pub fn compare(strategy: Strategy, topology: &Topology, printed: &[Printed]) -> Vec<Line> {
     let traits = strategy.traits;
     let quorums = quorums(&strategy, topology);

@@ -40,7 +40,7 @@ mod system;
 pub use fitted::{Bench, FittedCost};
 pub use model::{Answer, Clients, Cost, Keys, Load, LoadError, Measured, REPLICAS_MAX, Sent, Trouble};
 
-/// Runs a load. An error says what in it makes no sense.
+/// Runs a load. An error says why it is invalid.
 pub fn run(load: &Load) -> Result<Measured, LoadError> {
     system::System::new(load)?.run()
 }

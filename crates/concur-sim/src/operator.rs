@@ -1,11 +1,11 @@
-//! The operators, one a group: they ask for what the schedule wishes, and look after the [`members`].
+//! The operators, one for each group: they request the changes that the schedule plans (its *wishes*), and look after the [`members`].
 //!
-//! An operator knows the last configuration that anybody came to, and asks whomever the wish says; what is refused for now, or never
-//! answered, is asked for again. It is careful: it does not ask for what would leave too few of those that are not hurt, and stops
-//! a machine for good only when a quorum holds the epoch without it.
+//! An operator knows the latest configuration that any replica has reached, and asks the member that the wish names. It retries requests
+//! that are refused for now or never answered. It requests no change that would leave too few undamaged members, and stops a machine for
+//! good only when a quorum holds the epoch without it.
 //!
-//! What it was told holds: a change that was done is the configuration that it was said to lead to, and of one that was refused
-//! nothing is ever seen.
+//! It also checks the answers: an acknowledged change leads to the configuration that the answer named, and a refused change never takes
+//! effect.
 
 mod members;
 
@@ -65,19 +65,19 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Whether the machine that a wish wants in is in.
+    /// Whether the machine that a wish adds is a member.
     fn is_granted(&self, group: usize, slot: usize) -> bool {
         let newcomer = self.groups[group].operator.slots[slot].newcomer;
         newcomer.is_some_and(|machine| self.groups[group].roster.newest().named(&name_of(machine)).is_some())
     }
 
-    /// Whether enough that are not hurt would be left.
+    /// Whether the change would leave enough undamaged members.
     fn is_careful(&self, group: usize, change: &Change) -> bool {
         let next = self.groups[group].roster.newest().next(change, |name| Some(self.groups[group].roster.strategy(name)));
         next.is_ok_and(|next| self.is_sound(group, &next, |_| true)) || !self.nodes.iter().any(|node| node.is_hurt_in(group))
     }
 
-    /// What a wish comes to, as things are.
+    /// The change that a wish means in the current configuration.
     fn change_for(&mut self, group: usize, slot: usize, wish: &Wish) -> Option<(Change, Option<ReplicaId>)> {
         let newest = self.groups[group].roster.newest().clone();
         let voters: Vec<ReplicaId> = newest.voters().iter().collect();
@@ -131,7 +131,7 @@ impl World<'_> {
         Some(Change::Switch { strategy: (*strategy).into() })
     }
 
-    /// A machine that stands by, and that no other wish wants, as somebody who comes in.
+    /// A spare machine that no other wish adds, as a new member.
     fn newcomer(&mut self, group: usize, slot: usize) -> Option<Newcomer> {
         let stands_by = |machine: usize| self.nodes[machine].locals[group].id.is_none();
         let slots = self.groups[group].operator.slots.iter().enumerate();
@@ -153,7 +153,7 @@ impl World<'_> {
         format!("{name}:{slot}.{}", self.groups[group].operator.slots[slot].attempt + 1)
     }
 
-    /// Whoever leads in the last epoch.
+    /// The leader of the latest epoch.
     pub(crate) fn leader(&self, group: usize) -> Option<ReplicaId> {
         let running = self.nodes.iter().filter_map(|node| Some((node.locals[group].id?, node.running(group)?)));
         let newest = self.groups[group].roster.newest().epoch;
@@ -172,7 +172,7 @@ impl World<'_> {
             Asked::Leader => self.leader(group).unwrap_or(member(wish.pick)),
             Asked::Member(place) => member(place),
         };
-        // Whoever did not answer is left for another.
+        // After a few tries the operator asks another member.
         let id = if self.groups[group].operator.slots[slot].tries < 3 { id } else { member(self.rng.below(64) as u32) };
         self.groups[group].roster.machine(id).unwrap_or(0)
     }
@@ -205,7 +205,7 @@ impl World<'_> {
         }
     }
 
-    /// A replica has a request before it.
+    /// A request reached a replica.
     pub(crate) fn came(&mut self, group: usize, by: Asker, attempt: u32) {
         let newest = self.groups[group].roster.newest().epoch;
         if let Asker::Operator(slot) = by
@@ -250,7 +250,7 @@ impl World<'_> {
         }
     }
 
-    /// The answer is here.
+    /// The answer reaches the operator.
     pub(crate) fn operator_answered(
         &mut self,
         group: usize,
@@ -293,7 +293,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Whether a slot is a machine's.
+    /// Whether a slot belongs to a machine and not to a wish.
     fn is_care(&self, group: usize, slot: usize) -> bool {
         slot >= self.groups[group].drawn.wishes.len()
     }
@@ -303,7 +303,7 @@ impl World<'_> {
         let it = &mut self.groups[group].operator.slots[slot];
         it.tries += 1;
         if it.tries > TRIES_MAX {
-            // What it wanted in may come in yet.
+            // The machine that the wish adds may still become a member.
             (it.over, it.kept) = (true, doubtful);
             return;
         }

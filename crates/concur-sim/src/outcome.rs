@@ -1,4 +1,4 @@
-//! What a run shows.
+//! The outcome of a run.
 
 use crate::checkers::ledger::Violation;
 use std::collections::BTreeSet;
@@ -11,17 +11,17 @@ pub struct Outcome {
     pub verdict: Verdict,
     /// A hash over everything that happened.
     pub fingerprint: u64,
-    /// What was met: faults that struck, transitions that were passed.
+    /// What was covered: faults that struck, transitions that were passed.
     pub met: BTreeSet<&'static str>,
     /// Operations that were completed.
     pub completed: u64,
-    /// Things that happened.
+    /// The number of events.
     pub events: u64,
     /// How long it took in virtual time.
     pub lasted: Duration,
 }
 
-/// What a run shows.
+/// The checkers' verdict on a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// Every promise was kept.

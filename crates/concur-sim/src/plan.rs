@@ -1,23 +1,23 @@
-//! What an operator is going to want while clients run: a list of wishes, drawn from the seed, each standing for itself.
+//! The changes that an operator will request while clients run: a list of independent *wishes*, drawn from the seed.
 //!
-//! A wish says what kind of change is wanted, not of whom: who is in by then is known only when its time has come. So a wish means
-//! something whatever became of those before it, and a run that fails can be made smaller by leaving wishes out.
+//! A wish names a kind of change but no member, since the membership is known only when the wish is due. So a wish stays meaningful
+//! whatever became of earlier ones, and shrinking can leave wishes out of a failing run.
 
 use crate::fault::Fault;
 use concur_core::Rng;
 use std::fmt;
 use std::time::Duration;
 
-/// One change that is wanted.
+/// One planned change of membership or strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wish {
     /// From when on, since the start of the run.
     pub at: Duration,
     /// Only once the wish before it is granted, or given up.
     pub waits: bool,
-    /// What.
+    /// The kind of change.
     pub kind: Kind,
-    /// Which of those that it may be about, counted round.
+    /// Which of the eligible members it concerns, modulo their number.
     pub pick: u32,
     /// Who is asked for it.
     pub asked: Asked,
@@ -26,13 +26,13 @@ pub struct Wish {
 /// What kind of change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A machine comes in and is to vote.
+    /// Adds a machine as a voter.
     AddVoter,
-    /// A machine comes in and observes.
+    /// Adds a machine as an observer.
     AddObserver,
     /// A voter leaves.
     Remove,
-    /// Whoever leads leaves.
+    /// The leader leaves.
     RemoveLeader,
     /// An observer leaves.
     RemoveObserver,
@@ -40,15 +40,15 @@ pub enum Kind {
     Replace,
     /// An observer votes from then on.
     Promote,
-    /// A voter is made one that is promised a vote.
+    /// A voter becomes a learner that is promised a vote.
     Rebuild,
     /// A vote weighs more, or again what the others weigh.
     Weigh,
-    /// A voter leads.
+    /// The leadership moves to a voter.
     Lead,
     /// The group decides by another strategy.
     Switch,
-    /// A member is reached elsewhere.
+    /// A member's address changes.
     Move,
 }
 
@@ -57,11 +57,11 @@ pub enum Kind {
 pub enum Asked {
     /// A member, by its place.
     Member(u32),
-    /// Whom the change is about, if it is in.
+    /// The machine that the change concerns, if it is a member.
     Itself,
-    /// Whoever leads.
+    /// The leader.
     Leader,
-    /// Any machine, even one that was removed or is not in yet.
+    /// Any machine, even one that was removed or is not a member yet.
     Anybody(u32),
 }
 
@@ -70,7 +70,7 @@ pub(crate) const VOTERS_MAX: usize = 7;
 /// How many machines there are at most.
 pub(crate) const MACHINES_MAX: usize = 10;
 
-/// What is wanted in a run, and how many machines stand by.
+/// The wishes of a run, and its number of spare machines.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) wishes: Vec<Wish>,
@@ -95,7 +95,7 @@ impl Plan {
         Self { spares: comes.min(5).min(MACHINES_MAX - replicas), wishes }
     }
 
-    /// Wishes take their time: the run is made longer by it, and its answer is until when.
+    /// Extends the run so that the wishes have time. Returns its new length.
     pub(crate) fn prolong(&mut self, whole: Duration) -> Duration {
         let eighths = 8 + self.wishes.len() as u32;
         for wish in &mut self.wishes {
@@ -105,7 +105,7 @@ impl Plan {
     }
 }
 
-/// The kinds that these faults let be wanted, the likelier ones more than once.
+/// The kinds that these faults allow, the likelier ones more than once.
 fn kinds(faults: &[Fault]) -> Vec<Kind> {
     use Kind::{AddObserver, AddVoter, Lead, Move, Promote, Rebuild, Remove, RemoveLeader, RemoveObserver, Replace, Switch, Weigh};
     let mut kinds = Vec::new();
@@ -122,7 +122,7 @@ fn kinds(faults: &[Fault]) -> Vec<Kind> {
     kinds
 }
 
-/// One after the other comes in, up to seven voters; then one after the other leaves.
+/// Adds voters one by one up to seven, then removes them one by one.
 fn grow_and_shrink(rng: &mut Rng, replicas: usize, whole: Duration) -> Vec<Wish> {
     let start = whole / 20;
     let left = rng.between(1, 3) as usize;
@@ -149,7 +149,7 @@ fn scattered(rng: &mut Rng, all: &[Kind], whole: Duration) -> Vec<Wish> {
     wishes
 }
 
-/// In every run somebody is wanted in or out, and another strategy is, if both may be.
+/// Makes sure that a run adds or removes a member and switches the strategy, where the faults allow it.
 fn complete(rng: &mut Rng, faults: &[Fault], whole: Duration, wishes: &mut Vec<Wish>) {
     let is_change = |wish: &Wish| !matches!(wish.kind, Kind::Switch | Kind::AddObserver | Kind::RemoveObserver);
     let changes = (Fault::Change, [Kind::AddVoter, Kind::Remove, Kind::RemoveLeader, Kind::Replace], wishes.iter().any(is_change));

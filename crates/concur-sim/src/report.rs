@@ -1,4 +1,4 @@
-//! What `concur check` does, but for reading its flags: sweeps or replays, and says in words what came out.
+//! `concur check` after its flags are read: sweeps or replays, and reports the result as text.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
@@ -11,7 +11,7 @@ use concur_kv::Ordering;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// For how long a failure is made smaller.
+/// The time allowed for shrinking a failure.
 const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 
 /// How many lines of a trace are drawn.
@@ -31,7 +31,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Runs a sweep and tells what came out. The first failure is made smaller and drawn.
+    /// Runs a sweep and reports the result. Shrinks and draws the first failure.
     pub fn of(sweeping: &Sweeping, progress: impl FnMut(Progress)) -> Self {
         let sweep = sweep(sweeping, progress);
         let mut text = String::new();
@@ -61,7 +61,7 @@ impl Report {
         Self { sweep, exit_code, verdict, text }
     }
 
-    /// Runs one seed and tells what came out.
+    /// Runs one seed and reports the result.
     pub fn of_seed(options: &Options, seed: u64) -> Self {
         let schedule = Schedule::draw(options, seed);
         let (mut outcome, again) = (run(&schedule), run(&schedule));
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_that_replays_a_seed_says_how_many_groups_there_were() {
+    fn replay_line_names_the_number_of_groups() {
         let options = Options { replicas: Some(3), groups: 3, ..Options::new(concur_decision::registry()[0]) };
         let name = options.strategy.traits.name;
         assert_eq!(replay_line(&options, 7), format!("concur check --strategy {name} --seed 7 --replicas 3 --groups 3"));

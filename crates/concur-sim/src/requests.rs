@@ -1,4 +1,4 @@
-//! What clients send: each operation as bytes that no other operation has, so that what was executed can be told apart.
+//! What clients send: each operation as bytes that no other operation has, so that what was applied can be told apart.
 
 use crate::checkers::witness::key;
 use crate::schedule::{Act, Operation};

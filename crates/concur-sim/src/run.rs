@@ -1,5 +1,5 @@
-//! One run, from a schedule to its outcome: whatever happens next is the earliest entry of one queue, ties in the order in which they were put
-//! there; so a run is a function of its [`Schedule`] alone, and [`Outcome::fingerprint`], a hash over everything that happened, says so.
+//! One run, from a schedule to its outcome: the next event is the earliest entry of one queue, with ties in insertion order. So a run is a
+//! function of its [`Schedule`] alone, and [`Outcome::fingerprint`], a hash over everything that happened, shows it.
 //!
 //! A run goes on while faults strike, then everything is healed, and every client must make progress within a bounded number of
 //! election timeouts, finish, and find all replicas equal. A panic anywhere in it (a broken invariant of a protocol, say) is a violation too.
@@ -18,18 +18,18 @@ use crate::world::local::Asker;
 use crate::world::trace::Trace;
 use crate::{Outcome, Verdict};
 
-/// Lets a schedule happen.
+/// Runs a schedule.
 pub fn run(schedule: &Schedule) -> Outcome {
     World::new(schedule, false).run().0
 }
 
-/// Lets a schedule happen, and keeps what happened last.
+/// Runs a schedule, and keeps a trace of its last events.
 pub fn run_traced(schedule: &Schedule) -> (Outcome, Trace) {
     let (outcome, trace) = World::new(schedule, true).run();
     (outcome, trace.unwrap_or_default())
 }
 
-/// After how many things a run is given up as one that never ends.
+/// After how many events a run is given up as one that never ends.
 const EVENTS_MAX: u64 = 3_000_000;
 
 impl World<'_> {

@@ -1,7 +1,7 @@
 //! What a seed stands for, as plain data: the system, its surroundings, what clients do, and which faults strike when.
 //!
 //! A [`Schedule`] is drawn from a seed and from nothing else, can be printed, and can be made smaller by hand or by
-//! [`shrink`](crate::shrink()): every episode, client and operation stands for itself. Two runs of one schedule are equal to the
+//! [`shrink`](crate::shrink()): every episode, client and operation is independent of the others. Two runs of one schedule are equal to the
 //! byte. The randomness of a run (jitter, which sectors a power loss keeps) comes from the seed as well.
 
 mod draw;
@@ -28,7 +28,7 @@ pub struct Options {
     pub groups: usize,
     /// Which kinds of fault may strike.
     pub faults: Vec<Fault>,
-    /// The protocols that an epoch may name. If the one above is among them, the group goes over to others and back.
+    /// The protocols that an epoch may name. If the one above is among them, the group switches to others and back.
     pub strategies: fn(&str) -> Option<Strategy>,
 }
 
@@ -69,7 +69,7 @@ pub struct Schedule {
     pub strategies: fn(&str) -> Option<Strategy>,
     /// How many replicas begin the group.
     pub replicas: usize,
-    /// How many machines stand by, and come in when somebody wants it.
+    /// How many spare machines an operator can add.
     pub spares: usize,
     /// The sizes of quorums with which the group begins: phase 1, phase 2, a fast round. `None`: those of the protocol.
     pub sizes: Option<(u64, u64, u64)>,
@@ -81,17 +81,17 @@ pub struct Schedule {
     pub network: Network,
     /// How many keys clients use.
     pub keys: u8,
-    /// Who asks for what.
+    /// The clients and their operations.
     pub clients: Vec<Client>,
     /// What goes wrong.
     pub episodes: Vec<Episode>,
-    /// What is to change, of who is in and how they decide.
+    /// The planned changes of membership and strategy.
     pub wishes: Vec<Wish>,
-    /// Whether somebody looks after the members: rebuilds those whose disks were lost, and stops those that were removed.
+    /// Whether an operator looks after the members: rebuilds those whose disks were lost, and stops those that were removed.
     pub operated: bool,
-    /// Whether the first configuration names the lives of its members' disks.
+    /// Whether the first configuration names the incarnations of its members' disks.
     pub named: bool,
-    /// Whether whoever is about to pass from one epoch to the next, or gets or gives state, is likely to crash.
+    /// Whether a node is likely to crash when it changes epoch, or sends or installs a snapshot.
     pub harassed: bool,
     /// Whether many messages to a node that is down arrive once it has started again.
     pub late: bool,
@@ -101,7 +101,7 @@ pub struct Schedule {
     pub others: Vec<Group>,
 }
 
-/// What one group is, and what is its own: who asks it for what, and what is to change in it.
+/// One group of a run: its protocol, its clients and its planned changes.
 #[derive(Debug, Clone)]
 pub struct Group {
     /// The protocol that it begins with.
@@ -112,11 +112,11 @@ pub struct Group {
     pub ordering: Ordering,
     /// How many keys its clients use.
     pub keys: u8,
-    /// Who asks for what.
+    /// The clients and their operations.
     pub clients: Vec<Client>,
-    /// What is to change, of who is in and how they decide.
+    /// The planned changes of membership and strategy.
     pub wishes: Vec<Wish>,
-    /// Whether its first configuration names the lives of its members' disks.
+    /// Whether its first configuration names the incarnations of its members' disks.
     pub named: bool,
 }
 
@@ -169,7 +169,7 @@ pub struct Tuning {
     pub engine: (Duration, Duration),
 }
 
-/// How long sessions live in runs in which none ends: for longer than those last.
+/// The time to live of sessions in runs in which none expires: longer than those runs.
 const SESSION_TTL: Duration = Duration::from_secs(600);
 
 /// How messages travel.
@@ -203,7 +203,7 @@ pub struct Client {
 pub struct Operation {
     /// Its number in its client, part of the value that it writes.
     pub number: u32,
-    /// What.
+    /// What it does.
     pub act: Act,
     /// On which key.
     pub key: u8,
@@ -224,9 +224,9 @@ pub enum Act {
     PutTwo,
     /// Deletes the key.
     Delete,
-    /// Reads the key, strongly.
+    /// Reads the key at level `strong` (linearizable).
     Get,
-    /// Reads every key, strongly.
+    /// Reads every key at level `strong`.
     GetAll,
     /// Reads the key as it is at the node.
     Peek,
@@ -244,12 +244,12 @@ impl Schedule {
         self.replicas + self.spares
     }
 
-    /// Whether the state machine reports everything and not what changed. Drawn apart: other seeds are what they would be without.
+    /// Whether the state machine reports everything and not what changed. Drawn separately, so it does not change what else a seed draws.
     pub fn reports_everything(&self) -> bool {
         Rng::new(self.seed ^ 0x5eed_a110_f170).chance(60_000)
     }
 
-    /// The level of a client's weak reads. Drawn apart, too.
+    /// The level of a client's weak reads. Drawn separately, too.
     pub fn freshness(&self, client: usize) -> Freshness {
         let mut rng = Rng::new(self.seed ^ 0x1e7e_1000 ^ (client as u64) << 32);
         let age = self.tuning.election * [1, 40, 160][rng.below(3) as usize] / 40;
@@ -257,7 +257,7 @@ impl Schedule {
         levels.get(rng.below(6) as usize).copied().unwrap_or(Freshness::Eventual)
     }
 
-    /// Which of so many clients hands on what it has seen, before another one's operation; now and then one does.
+    /// The client, if any, that passes its token to `client` before this operation.
     pub(crate) fn hands_on(&self, client: usize, operation: u32, clients: usize) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0x4a2d_0000 ^ (client as u64) << 32 ^ u64::from(operation));
         rng.chance(150_000).then(|| rng.below(clients as u64) as usize).filter(|other| *other != client % CLIENTS_MAX)
@@ -294,7 +294,7 @@ impl Schedule {
     }
 }
 
-/// Whether a protocol asks for quorums without saying how large they are; one that says it is proved for those alone.
+/// Whether a protocol accepts custom quorum sizes. One that fixes its sizes is proved only for those.
 pub(crate) fn takes_sizes(strategy: &Strategy) -> bool {
     !matches!((strategy.quorums)(ReplicaSet::first(3)).rule, QuorumRule::Counts { .. })
 }
@@ -302,7 +302,7 @@ pub(crate) fn takes_sizes(strategy: &Strategy) -> bool {
 /// The clients of one group have so many numbers before those of the next begin.
 pub(crate) const CLIENTS_MAX: usize = 256;
 
-/// Runs of no more operations show each.
+/// A printed schedule lists its operations if it has at most this many.
 const OPERATIONS_SHOWN: usize = 40;
 
 impl fmt::Display for Operation {

@@ -1,4 +1,4 @@
-//! Makes a run that fails small: episodes, groups, wishes, clients and operations are left out as long as it fails in the same way.
+//! Shrinks a failing run: leaves out episodes, groups, wishes, clients and operations as long as the run fails in the same way.
 
 use crate::outcome::{Outcome, Verdict};
 use crate::run::{run, run_traced};
@@ -13,7 +13,7 @@ pub struct Shrunk {
     pub schedule: Schedule,
     /// How it ends.
     pub outcome: Outcome,
-    /// What happened last.
+    /// The last events of a run.
     pub trace: Trace,
     /// How many runs it took.
     pub runs: u64,

@@ -1,4 +1,4 @@
-//! Many seeds, on all cores.
+//! Runs many seeds on all cores.
 
 use crate::checkers::ledger::Violation;
 use crate::coverage::Coverage;
@@ -38,11 +38,11 @@ impl Sweeping {
 /// A seed that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// Which.
+    /// The seed.
     pub seed: u64,
     /// The promise that was broken; `None` if a checker could not tell.
     pub violation: Option<Violation>,
-    /// In words.
+    /// A description of the failure.
     pub message: String,
     /// The line that replays it.
     pub replay: String,
@@ -51,13 +51,13 @@ pub struct Failure {
 /// What a sweep shows.
 #[derive(Debug, Clone, Default)]
 pub struct Sweep {
-    /// What was met.
+    /// What was covered.
     pub coverage: Coverage,
     /// Seeds that failed, in order.
     pub failures: Vec<Failure>,
     /// Operations that clients completed.
     pub completed: u64,
-    /// Things that happened.
+    /// The number of events.
     pub events: u64,
     /// Virtual time, all runs together.
     pub virtual_time: Duration,

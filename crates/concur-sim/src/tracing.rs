@@ -1,4 +1,4 @@
-//! What happens is written down, if a trace is asked for.
+//! Records events, if the run keeps a trace.
 
 use crate::nodes::describe;
 use crate::world::World;
@@ -42,13 +42,13 @@ impl World<'_> {
     pub(crate) fn trace_arrival(&mut self, group: usize, to: usize, from: ReplicaId, bytes: &Bytes) {
         let Some(trace) = &mut self.trace else { return };
         let message = named(group) + &describe(&self.groups[group].roster, bytes);
-        // Numbers change with configurations; a picture has one column a machine.
+        // Numbers change with configurations; a picture has one column for each machine.
         let from = self.groups[group].roster.machine(from).map_or(from, |machine| ReplicaId(machine as u8));
         trace.push(TraceEvent { at: self.now, replica: ReplicaId(to as u8), what: Happening::Received { from, message } });
     }
 }
 
-/// What is said of another group than the first begins with its name.
+/// The prefix of a group's trace lines: its name, except for the first group.
 fn named(group: usize) -> String {
     if group == 0 { String::new() } else { format!("group {group}: ") }
 }

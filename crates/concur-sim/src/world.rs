@@ -1,5 +1,5 @@
-//! The world as it stands: its time, what is going to happen, machines, links and groups. A machine carries a replica of every group that it
-//! is in. What the world does with all that is the work of the other modules.
+//! The state of a run: its time, event queue, machines, links and groups. A machine carries a replica of every group that it is a member
+//! of. The other modules act on this state.
 
 pub(crate) mod chase;
 pub(crate) mod client;
@@ -44,9 +44,9 @@ pub(crate) struct World<'a> {
     pub(crate) nodes: Vec<Node>,
     pub(crate) groups: Vec<Group>,
     pub(crate) links: Links,
-    /// Whom each episode that has begun strikes.
+    /// The nodes struck by each episode that has begun.
     pub(crate) struck: Vec<Option<Struck>>,
-    /// How many disks began another life.
+    /// How many disks began another incarnation.
     pub(crate) lives: u64,
     pub(crate) met: BTreeSet<&'static str>,
     pub(crate) trace: Option<Trace>,
@@ -60,7 +60,7 @@ pub(crate) struct World<'a> {
     pub(crate) kept: Option<Vec<Kept>>,
     /// When the replica that made a batch knew it decided, in the order of time, if it is asked for.
     pub(crate) commits: Option<Vec<(Time, BatchId)>>,
-    /// Things that came for a node while it was paused.
+    /// Events that arrived for a node while it was paused.
     pub(crate) held: Vec<(usize, Thing)>,
     pub(crate) out: Output,
     pub(crate) notes: Notes,
@@ -112,12 +112,12 @@ impl<'a> World<'a> {
         }
     }
 
-    /// What is broken is broken in a group, which is named where there are several.
+    /// Adds the group's name to a violation, if there are several groups.
     pub(crate) fn named(&self, group: usize, violation: Violation) -> Violation {
         if self.groups.len() > 1 { violation.in_group(group) } else { violation }
     }
 
-    /// Puts a thing into the queue.
+    /// Schedules an event.
     pub(crate) fn after(&mut self, delay: Duration, thing: Thing) {
         self.at(self.now + delay, thing);
     }

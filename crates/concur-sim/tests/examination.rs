@@ -1,4 +1,4 @@
-//! Every protocol of the registry sits the examination that anybody's protocol sits.
+//! Every protocol of the registry passes the same conformance suite as protocols outside it.
 
 macro_rules! examine {
     ($($folder:ident::$protocol:ident),+) => {

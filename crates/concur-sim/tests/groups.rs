@@ -25,7 +25,7 @@ fn groups_that_share_a_log_keep_every_promise() {
 }
 
 #[test]
-fn a_group_more_leaves_the_first_as_it_is_drawn() {
+fn adding_a_group_does_not_change_how_the_first_is_drawn() {
     let several = of_three_groups("raft");
     let alone = Options { groups: 1, ..several.clone() };
     for seed in 0..20 {
@@ -37,7 +37,7 @@ fn a_group_more_leaves_the_first_as_it_is_drawn() {
 }
 
 #[test]
-fn a_seed_of_several_groups_is_its_bytes() {
+fn seed_with_several_groups_is_deterministic() {
     let schedule = Schedule::draw(&of_three_groups("raft"), 7);
     assert_eq!(run(&schedule).fingerprint, run(&schedule).fingerprint);
 }

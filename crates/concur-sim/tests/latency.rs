@@ -15,7 +15,7 @@ fn strategies(delay: Delay) -> impl Iterator<Item = Strategy> {
 }
 
 #[test]
-fn through_a_leader_a_commit_takes_the_way_there_and_its_nearest_majority() {
+fn leader_commit_takes_the_trip_to_it_plus_its_nearest_majority() {
     for strategy in strategies(Delay::Leader) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
@@ -39,7 +39,7 @@ fn through_a_leader_a_commit_takes_the_way_there_and_its_nearest_majority() {
 }
 
 #[test]
-fn without_a_leader_what_nothing_meets_takes_one_round_trip_to_the_nearest_fast_quorum() {
+fn leaderless_commit_without_conflicts_takes_one_fast_round_trip() {
     for strategy in strategies(Delay::Fast).filter(|strategy| strategy.traits.order == Ordering::Partial) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
@@ -53,7 +53,7 @@ fn without_a_leader_what_nothing_meets_takes_one_round_trip_to_the_nearest_fast_
 }
 
 #[test]
-fn in_a_total_order_a_lone_write_takes_one_round_trip_to_the_nearest_fast_quorum_wherever_it_is_made() {
+fn lone_write_in_a_total_order_takes_one_fast_round_trip_at_any_site() {
     for strategy in strategies(Delay::Fast).filter(|strategy| strategy.traits.order == Ordering::Total) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
@@ -67,7 +67,7 @@ fn in_a_total_order_a_lone_write_takes_one_round_trip_to_the_nearest_fast_quorum
 }
 
 #[test]
-fn without_a_leader_two_commands_that_meet_take_a_second_round_trip() {
+fn leaderless_conflicting_commands_take_a_second_round_trip() {
     for strategy in strategies(Delay::Fast).filter(|strategy| strategy.traits.order == Ordering::Partial) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
@@ -88,7 +88,7 @@ fn without_a_leader_two_commands_that_meet_take_a_second_round_trip() {
 }
 
 #[test]
-fn where_anyone_prepares_a_lone_write_takes_two_round_trips_to_its_nearest_majority() {
+fn lone_write_with_prepare_takes_two_round_trips_to_a_majority() {
     for strategy in strategies(Delay::TwoRounds) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
@@ -102,7 +102,7 @@ fn where_anyone_prepares_a_lone_write_takes_two_round_trips_to_its_nearest_major
 }
 
 #[test]
-fn where_the_right_to_propose_rotates_a_lone_commit_waits_for_those_whose_turn_it_skips() {
+fn rotating_lone_commit_waits_for_the_owners_of_skipped_slots() {
     for strategy in strategies(Delay::Turns) {
         for (name, topology) in topologies() {
             let (quorums, all) = (quorums(&strategy, &topology), topology.sites.len());
@@ -118,7 +118,7 @@ fn where_the_right_to_propose_rotates_a_lone_commit_waits_for_those_whose_turn_i
 }
 
 #[test]
-fn where_the_right_to_propose_rotates_commits_at_even_load_wait_for_the_turns_before_them() {
+fn rotating_commits_at_even_load_wait_for_earlier_slots() {
     for strategy in strategies(Delay::Turns) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
@@ -141,7 +141,7 @@ fn lines() -> impl Iterator<Item = (&'static str, Topology, Line)> {
 }
 
 #[test]
-fn tables_show_closed_forms_that_are_met_and_what_was_printed_within_its_tolerance() {
+fn latency_tables_match_closed_forms_and_published_results() {
     let mut beyond = Vec::new();
     for (name, topology, line) in lines() {
         println!("{name} {line:?}");
@@ -164,7 +164,7 @@ fn fast_paxos_contended_falls_back_to_a_coordinator_and_its_majority() {
     for (name, topology) in topologies() {
         let quorums = quorums(&strategy, &topology);
         let lines = compare(strategy, &topology, &[]);
-        // The first voter coordinates what nobody was elected for.
+        // The first voter coordinates until another is elected.
         for (site, line) in lines.iter().enumerate() {
             assert_eq!(line.answered, topology.through_leader(&quorums, 0, site), "{name}: a client at {}", line.site);
         }

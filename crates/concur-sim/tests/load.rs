@@ -73,7 +73,7 @@ fn latency_without_load_equals_the_closed_form() {
 }
 
 #[test]
-fn run_is_repeated_to_the_byte() {
+fn run_is_deterministic() {
     for &strategy in registry() {
         let load = Load {
             clients: (0..3).map(|place| Clients { reads: 0.3, ..Clients::at(place, 3) }).collect(),
@@ -129,7 +129,7 @@ fn troubles_strike_while_they_last() {
     assert!(amid.iter().all(|answer| answer.by != 0) && after.iter().any(|answer| answer.by == 0));
     assert!(before.len() / 2 < amid.len() && before.len() / 2 < after.len(), "{} {} {}", before.len(), amid.len(), after.len());
 
-    // Whoever asks a replica whose disk is slow waits for it, and the others do not; a slow leader keeps everybody.
+    // A follower's slow disk delays only its own clients; a slow leader delays all.
     let slower = |trouble: Trouble, place: usize| {
         let (before, amid, after, _) = during(trouble);
         let [before, amid, after] = [before, amid, after].map(|mut answers| {
@@ -216,7 +216,7 @@ fn load_errors_say_what_to_change() {
 }
 
 #[test]
-fn file_of_costs_is_read_as_it_was_written() {
+fn cost_file_round_trips() {
     let fitted =
         FittedCost { machine: "2 cores".into(), date: "2026-12-31".into(), cost: Cost { step: 1, client: 12_000, ..Cost::machine() } };
     assert_eq!(FittedCost::parse(&fitted.to_string()), Ok(fitted));
@@ -229,7 +229,7 @@ fn file_of_costs_is_read_as_it_was_written() {
 }
 
 #[test]
-fn costs_are_found_again_from_what_they_cause() {
+fn fit_recovers_the_costs_of_a_simulated_bench() {
     let (raft, cores) = (strategy("raft"), 2);
     let cost =
         Cost { step: 35_000, message_in: 4_000, request: 14_000, sync: 300_000, client_step: 9_000, client: 6_000, ..Cost::default() };

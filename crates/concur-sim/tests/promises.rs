@@ -1,4 +1,4 @@
-//! A seed is its bytes, and a protocol that keeps no promise is found out, made small and replayed.
+//! Runs are deterministic, and the simulator catches a broken protocol, shrinks the failing run and replays it.
 
 use concur_core::{
     Boot, Context, Corrupt, Delay, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
@@ -27,7 +27,7 @@ fn a_seed_is_its_bytes() {
 }
 
 #[test]
-fn a_protocol_that_asks_nobody_is_found_out_and_made_small() {
+fn protocol_without_quorums_is_caught_and_shrunk() {
     let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<Hasty>()) };
     let result = few(options.clone(), 4);
     assert_eq!(result.failures.len(), 4, "in every seed two replicas decide at once");
@@ -46,7 +46,7 @@ fn a_protocol_that_asks_nobody_is_found_out_and_made_small() {
 }
 
 #[test]
-fn schedules_are_what_a_seed_has_to_be() {
+fn drawn_schedules_meet_the_minimum_requirements() {
     let options = Options::new(concur_decision::registry()[0]);
     for seed in 0..200 {
         let schedule = Schedule::draw(&options, seed);

@@ -8,7 +8,7 @@ use std::time::Duration;
 struct Row {
     source: &'static str,
     what: &'static str,
-    /// What was printed: one range for each thing that was measured, or one for all of them.
+    /// The published results: one range for each thing that was measured, or one for all of them.
     published: Vec<(f64, f64)>,
     measured: Vec<f64>,
     /// How far both may be apart, in percent.

@@ -1,4 +1,4 @@
-//! Every story in `scenarios/` holds.
+//! Every scenario in `scenarios/` holds.
 
 use concur_sim::scenario::play;
 use std::path::Path;

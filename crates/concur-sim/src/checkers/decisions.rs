@@ -1,7 +1,7 @@
-//! What protocols decided, over all replicas, before anything of it is executed.
+//! Checks what the protocols of all replicas decide, before any of it is applied.
 //!
-//! Two promises, sharper than what can be seen of them later: nobody decides an instance differently, neither the value nor how it
-//! relates to others; and in a partial order, of two commands of one epoch that interfere, at least one lists the other.
+//! Two invariants are checked more strictly here than is possible later. No two replicas decide an instance differently, in value or in
+//! order. And in a partial order, of two conflicting commands of one epoch at least one lists the other as a dependency.
 
 use crate::checkers::ledger::Violation;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(crate) struct Decisions {
     first: BTreeMap<(Epoch, Instance), Decision>,
-    /// Every seal that was decided, whether it was executed or not, and where it leads.
+    /// Every decided reconfiguration entry, applied or not, with the configuration that it carries.
     seals: BTreeMap<(Epoch, BatchId), Bytes>,
     /// The latest time that any batch bears.
     logged_ms: u64,
@@ -48,12 +48,12 @@ impl Decisions {
         self.logged_ms
     }
 
-    /// Where a seal leads that was decided in an epoch.
+    /// The configuration that a decided reconfiguration entry of this epoch carries.
     pub(crate) fn seal(&self, epoch: Epoch, id: BatchId) -> Option<&Bytes> {
         self.seals.get(&(epoch, id))
     }
 
-    /// In a partial order, no two that interfere are left without one.
+    /// In a partial order, checks that every two conflicting commands are ordered.
     pub(crate) fn check_ordered(&self) -> Result<(), Violation> {
         let all: Vec<Ordered<'_>> = self
             .first
@@ -65,7 +65,7 @@ impl Decisions {
     }
 }
 
-/// A decision with what it lists.
+/// A decision with its dependencies.
 type Ordered<'a> = (Epoch, Instance, &'a Decision, &'a [u64]);
 
 fn check_epoch(all: &[Ordered<'_>]) -> Result<(), Violation> {

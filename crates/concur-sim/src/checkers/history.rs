@@ -1,12 +1,12 @@
-//! Whole histories of clients, held to what was executed.
+//! Checks the clients' whole histories against what the replicas applied.
 //!
-//! The [ledger](crate::ledger) knows the one order in which commands that interfere were executed, and every read knows how much of
-//! that order it saw. So no order has to be searched for; five things are checked, each nearly linear:
-//! - the commands, executed once more in that order on an empty store, give the replies that clients got;
+//! The [ledger](crate::ledger) knows the one order in which commands that conflict were applied, and every read knows how much of that
+//! order it saw. So the checker need not search for an order. It checks five things, each in nearly linear time:
+//! - the commands, applied once more in that order on an empty store, give the replies that clients got;
 //! - every read, weak ones too, shows exactly the state at its place;
-//! - places follow real time: what was asked after something else had been answered comes behind it (strong reads and commands);
-//! - a member never answers from an older state than it answered from before, weak reads and restarts included. Only one that has looked
-//!   for a quorum since its start, for three election timeouts and in vain, may serve what it has applied;
+//! - places follow real time: an operation that began after another was answered comes after it (strong reads and commands);
+//! - a member never answers from an older state than it answered from before, weak reads and restarts included. Only a member that has
+//!   found no quorum in three election timeouts since its start may serve what it has applied;
 //! - ordered per key, the orders of the keys and real time together have no cycle, so that what touches several keys is atomic.
 //!
 //! One history in a few is also given to a checker that knows nothing of places: [`linear`](crate::linear).
@@ -36,7 +36,7 @@ struct Placed<'a> {
     places: Vec<(ChainId, Place)>,
 }
 
-/// What keys held, as their chains went on.
+/// The values of each key along its chain.
 type Versions = BTreeMap<u8, Vec<(u64, Option<(Bytes, Revision)>)>>;
 
 pub(crate) fn check(drawn: &Group, seed: u64, ledger: &Ledger, clients: &[Client]) -> Verdict {
@@ -87,7 +87,7 @@ fn check_placed(drawn: &Group, ledger: &Ledger, events: &[&Event]) -> Result<lev
     Ok(all)
 }
 
-/// Executes everything once more, on an empty store.
+/// Applies everything once more, on an empty store.
 fn replay(drawn: &Group, ledger: &Ledger) -> Result<Versions, Violation> {
     let mut kv = Kv::new(Config { ordering: drawn.ordering, ..Config::default() });
     let mut versions = Versions::new();
@@ -115,7 +115,7 @@ fn chain_of(drawn: &Group, number: u8) -> ChainId {
     if drawn.ordering == Ordering::Total { 0 } else { number }
 }
 
-/// A read must show the state at its place; answers with that place, a chain.
+/// A read must show the state at its place; returns that place for each chain.
 fn check_read(drawn: &Group, ledger: &Ledger, versions: &Versions, event: &Event) -> Result<Option<Vec<(ChainId, Place)>>, Violation> {
     if event.returned.is_none() {
         return Ok(None);
@@ -148,7 +148,7 @@ fn check_read(drawn: &Group, ledger: &Ledger, versions: &Versions, event: &Event
     Ok(Some(places))
 }
 
-/// What a member is asked after it answered something, by whomever, stands behind that at whatever level.
+/// At every level and for every client, a request that reaches a member after it has answered another is placed no earlier than that one.
 fn check_members(drawn: &Group, placed: &[Placed<'_>], peeked: Vec<Placed<'_>>) -> Result<(), Violation> {
     let mut members: BTreeMap<ReplicaId, Vec<Placed<'_>>> = BTreeMap::new();
     for placed in peeked {
@@ -164,7 +164,7 @@ fn check_members(drawn: &Group, placed: &[Placed<'_>], peeked: Vec<Placed<'_>>) 
     Ok(())
 }
 
-/// What was asked after something was answered stands behind it.
+/// An operation that began after another was answered is placed no earlier than that one.
 fn check_real_time(promise: &'static str, placed: &[Placed<'_>], chain: ChainId) -> Result<(), Violation> {
     let of = |placed: &Placed<'_>| placed.places.iter().find(|(id, _)| *id == chain).map(|&(_, place)| place);
     let here: Vec<(&Event, Place)> = placed.iter().filter_map(|placed| Some((placed.event, of(placed)?))).collect();
@@ -202,7 +202,7 @@ fn check_acyclic(placed: &[Placed<'_>]) -> Result<(), Violation> {
     }
     for mut places in chains.into_values() {
         places.sort_unstable();
-        // Between groups of one place stands a node of their own, so that edges stay few.
+        // An extra node between the operations of two places keeps the number of edges small.
         let mut gate = None;
         for group in places.chunk_by(|a, b| a.0 == b.0) {
             let next = graph.add();
@@ -259,7 +259,7 @@ impl Graph {
         self.incoming[to] += 1;
     }
 
-    /// What is left once everything that nothing precedes is taken away, again and again.
+    /// The nodes that remain after repeatedly removing those without a predecessor.
     fn cycle(mut self) -> Option<Vec<usize>> {
         let mut free: Vec<usize> = (0..self.edges.len()).filter(|&node| self.incoming[node] == 0).collect();
         while let Some(node) = free.pop() {

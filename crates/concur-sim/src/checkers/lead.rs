@@ -1,7 +1,7 @@
 //! Once everything is healed and calm, the preferred voter leads: a group that has caught up gets it back within three election timeouts
 //! after the longest calm.
 //!
-//! Whom an operator chose may lead instead, and nothing is asked of a group in which a voter stays away.
+//! A leader that an operator chose may lead instead. Groups with an absent voter are not checked.
 
 use crate::checkers::ledger::Violation;
 use crate::world::World;
@@ -13,11 +13,11 @@ use concur_peers::ASKED_LEVEL;
 const CALMS_MAX: u32 = 32;
 /// How long the hand-over may take after that.
 const ELECTIONS_MAX: u32 = 3;
-/// After so many heartbeats a leader that was just elected has heard of everyone that all have caught up.
+/// Within this many heartbeats a new leader has heard that all members have caught up.
 const HEARTBEATS_MAX: u32 = 16;
 
 impl World<'_> {
-    /// All groups have caught up. Whether each is led as it should be; if not, that must not last.
+    /// Whether each group has the right leader, once all have caught up. A wrong leader that stays too long is a violation.
     pub(crate) fn are_well_led(&mut self) -> Result<bool, Violation> {
         let Some((group, preferred)) = (0..self.groups.len()).find_map(|group| Some((group, self.should_lead(group)?))) else {
             return Ok(true);

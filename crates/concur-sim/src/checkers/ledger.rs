@@ -1,7 +1,7 @@
-//! What was decided and executed, over all replicas: the first to do a thing writes it here, and everyone after is held to it.
+//! What was decided and applied, over all replicas: the first replica to do a thing records it here, and the others must match it.
 //!
-//! These checks run while the run does, so that a violation is seen where it happens. What concerns whole histories of clients is
-//! in [`history`](crate::history).
+//! These checks run during the run, so that a violation is seen where it happens. What concerns whole histories of clients is in
+//! [`history`](crate::history).
 
 use crate::checkers::decisions::Decisions;
 use crate::checkers::witness::{Applied, Chain, ChainId, Looked};
@@ -40,13 +40,13 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// A command that was executed somewhere.
+/// A command that was applied somewhere.
 #[derive(Debug, Clone)]
 pub(crate) struct Executed {
     pub(crate) op: OpId,
     pub(crate) body: Bytes,
     pub(crate) reply: Bytes,
-    /// The logged time at which it was executed.
+    /// The logged time at which it was applied.
     pub(crate) time_ms: u64,
     /// When that was, in virtual time.
     pub(crate) at: Time,
@@ -54,32 +54,33 @@ pub(crate) struct Executed {
     pub(crate) places: Vec<(ChainId, u64)>,
 }
 
-/// What is led: an epoch, a ballot, and its owner where the number does not say it.
+/// A leadership: an epoch, a ballot, and its owner where the number does not say it.
 type Lead = (Epoch, u64, Option<ReplicaId>);
 
 /// A replica in one run of its process.
 type Run = (ReplicaId, u64);
 
-/// What all replicas are held to.
+/// The record that all replicas must match.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     chains: BTreeMap<ChainId, Vec<u64>>,
-    /// In the order of their first execution.
+    /// In the order in which they were first applied.
     pub(crate) executed: Vec<Executed>,
     asked: BTreeMap<Bytes, OpId>,
     of: BTreeMap<OpId, usize>,
-    /// Which run of a replica took each command, and as its how manieth request; `None` if others may pass it, or if it was asked for more than once.
+    /// Which run of a replica took each command, and the number of that request there; `None` if others may overtake it, or if it was asked
+    /// for more than once.
     taken: BTreeMap<OpId, Option<(Run, Token)>>,
     looked: BTreeMap<Bytes, Vec<(ChainId, u64)>>,
     /// Queries of level eventual that a member answered without a quorum, from what it had applied.
     alone: BTreeSet<Bytes>,
-    /// Whether the step that is looked at answered such queries.
+    /// Whether the current step answered such queries.
     serves_alone: bool,
     /// When each machine was started last.
     started: BTreeMap<ReplicaId, Time>,
     decided: BTreeMap<(Epoch, Instance), Option<BatchId>>,
     pub(crate) decisions: Decisions,
-    /// The seal that each epoch ended with.
+    /// The reconfiguration entry that each epoch ended with.
     sealed: BTreeMap<Epoch, (Instance, BatchId)>,
     leaders: BTreeMap<Lead, Run>,
     /// What each revision changed, where all are in one order.
@@ -92,13 +93,13 @@ impl Ledger {
         self.asked.insert(body, op);
     }
 
-    /// A replica takes a command from a client; without a token if others may pass it.
+    /// A replica takes a command from a client; without a token if others may overtake it.
     pub(crate) fn taken(&mut self, body: &Bytes, by: Run, token: Option<Token>) {
         let Some(&op) = self.asked.get(body) else { return };
         self.taken.entry(op).and_modify(|taken| *taken = None).or_insert(token.map(|token| (by, token)));
     }
 
-    /// What a replica took was executed in the order in which it came, each chain by itself.
+    /// Checks, chain by chain, that the commands which a replica took were applied in their order of arrival.
     pub(crate) fn check_taken(&self) -> Result<(), Violation> {
         let mut last: BTreeMap<(ChainId, Run), (Token, OpId)> = BTreeMap::new();
         for Executed { op, places, .. } in &self.executed {
@@ -112,7 +113,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// A replica executed an instance. Answers whether that was the end of the epoch.
+    /// A replica applied an instance. Returns whether that was the end of the epoch.
     pub(crate) fn instance(
         &mut self,
         replica: ReplicaId,
@@ -141,13 +142,13 @@ impl Ledger {
         Ok(true)
     }
 
-    /// Where the seal that ended an epoch leads.
+    /// The configuration in the reconfiguration entry that ended an epoch.
     pub(crate) fn seal_of(&self, epoch: Epoch) -> Option<Configuration> {
         let (_, id) = self.sealed.get(&epoch)?;
         Configuration::from_bytes(self.decisions.seal(epoch, *id)?).ok()
     }
 
-    /// A replica executed a command.
+    /// A replica applied a command.
     pub(crate) fn applied(&mut self, (replica, at): (ReplicaId, Time), applied: Applied) -> Result<(), Violation> {
         let mut fresh = 0;
         for &(id, Chain { count, hash }) in &applied.chains {
@@ -187,12 +188,12 @@ impl Ledger {
         Ok(())
     }
 
-    /// What a revision changed, if it was executed.
+    /// What a revision changed, if it was applied.
     pub(crate) fn revision(&self, revision: Revision) -> Option<u64> {
         self.revisions.get(&revision).copied()
     }
 
-    /// The last revision that was executed anywhere.
+    /// The last revision that was applied anywhere.
     pub(crate) fn last_revision(&self) -> Option<Revision> {
         self.revisions.last_key_value().map(|(&revision, _)| revision)
     }
@@ -236,7 +237,7 @@ impl Ledger {
     pub(crate) fn serves_alone(&mut self, machine: ReplicaId, serves: bool, now: Time, election: Duration) -> Result<(), Violation> {
         self.serves_alone = serves;
         let started = self.started.get(&machine).copied().unwrap_or_default();
-        // Three by its own clock, which may run fast.
+        // Three election timeouts by its own clock, which may run fast.
         if serves && now.since(started) < election * 2 {
             let message = format!("{machine} gave up looking for a quorum {:?} after its start", now.since(started));
             return Err(Violation::new("stale read", message));
@@ -244,7 +245,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// An operation that writes, if it was executed.
+    /// An operation that writes, if it was applied.
     pub(crate) fn executed(&self, op: OpId) -> Option<&Executed> {
         self.of.get(&op).map(|&index| &self.executed[index])
     }
@@ -271,12 +272,12 @@ impl Ledger {
         Err(Violation::new("two leaders", message))
     }
 
-    /// Whether chains have come as far as anyone's have.
+    /// Whether these chains are as long as any replica's.
     pub(crate) fn complete(&self, chains: &BTreeMap<ChainId, Chain>) -> bool {
         self.chains.iter().all(|(id, known)| chains.get(id).is_some_and(|chain| chain.count == known.len() as u64))
     }
 
-    /// Chains that were handed over or read back must be what was executed.
+    /// Chains from a snapshot or from the disk must match what was applied.
     pub(crate) fn check_chains(&self, replica: ReplicaId, chains: &BTreeMap<ChainId, Chain>) -> Result<(), Violation> {
         for (id, chain) in chains.iter().filter(|(_, chain)| chain.count > 0) {
             let known = self.chains.get(id).and_then(|known| known.get(chain.count as usize - 1));

@@ -1,11 +1,11 @@
-//! What each level of read promises, held to whole histories.
+//! Checks whole histories against what each read level promises.
 //!
-//! Every operation has its places in the chains of commands ([`history`](super::history)). From them follows what each client had seen and
-//! written when it asked, also by what others handed on, and so the least place that its read may stand at:
-//! - `causal`: behind what the client has seen and written, and behind what whoever wrote that had seen and written, on any key;
-//! - `monotonic`: behind what it has read;
-//! - `read-your-writes`: behind what it has written;
-//! - `bounded`: behind every command that was acknowledged longer ago.
+//! Every operation has its places in the chains of commands ([`history`](super::history)). They determine what each client had seen and
+//! written when it asked, including through tokens from other clients, and so the earliest place that its read may have:
+//! - `causal`: after what the client has seen and written, and after what the writers of that had seen and written, on any key;
+//! - `monotonic`: after what it has read;
+//! - `read-your-writes`: after what it has written;
+//! - `bounded`: after every command that was acknowledged longer ago than the bound.
 
 use crate::checkers::history::Place;
 use crate::checkers::ledger::{Ledger, Violation};
@@ -15,7 +15,7 @@ use crate::world::client::{Client, Event};
 use concur_core::{Freshness, Time};
 use std::collections::BTreeMap;
 
-/// The places of operations, as far as they were answered or executed.
+/// The places of operations, as far as they were answered or applied.
 pub(super) type Places = BTreeMap<OpId, Vec<(ChainId, Place)>>;
 
 /// A place in each chain.
@@ -77,7 +77,7 @@ impl Writers {
         writers
     }
 
-    /// What comes with the first so many commands of a chain. Whoever read them was answered after they were asked for.
+    /// The causal past of the first `count` commands of a chain. A read that saw them was answered after they were sent.
     fn up_to(&mut self, chain: ChainId, count: u64) -> Floor {
         let (Some(ops), joined) = (self.chains.get(&chain), self.joined.entry(chain).or_default()) else { return Floor::new() };
         while (joined.len() as u64) < count {
@@ -100,7 +100,7 @@ fn check_tokens(ledger: &Ledger, clients: &[Client], places: &Places) -> Result<
     for (index, client) in clients.iter().enumerate() {
         for (number, event) in client.history.iter().enumerate() {
             moments.push((event.invoked, true, index, number));
-            // What was not waited for is in no token.
+            // A command that the client did not wait for is in no token.
             moments.extend(event.returned.filter(|_| event.awaited).map(|at| (at, false, index, number)));
         }
     }
@@ -144,7 +144,8 @@ fn check_tokens(ledger: &Ledger, clients: &[Client], places: &Places) -> Result<
     Ok(())
 }
 
-/// Commands that were acknowledged longer ago than a read's bound are seen by it. The clock that measured the bound may run slow by a tenth.
+/// A read must see every command that was acknowledged longer ago than its bound. The clock that measured the bound may run slow by a
+/// tenth.
 fn check_bounds(clients: &[Client], places: &Places) -> Result<(), Violation> {
     let events = || clients.iter().flat_map(|client| &client.history);
     let written = events().filter(|event| !event.operation.act.is_read());

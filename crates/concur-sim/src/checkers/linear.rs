@@ -87,7 +87,7 @@ fn answered(event: &Event, number: u8, own: Value) -> Step {
         },
         (Act::Swap, _) => Step::Write(own),
         (_, Ok(Reply::Read(Answer::Range(range)))) => Step::Read(value_of(&range.kvs, number)),
-        // An answer that is none of these explains nothing.
+        // Any other answer matches no value.
         _ => Step::Read(u64::MAX),
     }
 }
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn histories_are_told_apart() {
+    fn search_accepts_only_linearizable_histories() {
         use Step::{Read, Write};
         for (ops, linearizable) in [
             (vec![op(Write(1), 1, 2), op(Read(1), 3, 4)], true),

@@ -14,7 +14,7 @@ use std::time::Duration;
 const ELECTIONS_MAX: u32 = 40;
 
 impl World<'_> {
-    /// The world looks at every node and client, and at itself.
+    /// The periodic check of every node, every client and the world itself.
     pub(crate) fn look(&mut self) -> Result<(), Violation> {
         for node in 0..self.nodes.len() {
             self.look_at(node)?;
@@ -43,7 +43,7 @@ impl World<'_> {
             });
         };
         self.calm_since = None;
-        // Whoever came in by the last change has as long.
+        // A member that the last change added gets the full time too.
         let changed_at = self.groups.iter().map(|group| group.operator.changed_at).max().unwrap_or_default();
         if self.now.since(finished.max(changed_at)) > self.patience() {
             return Err(self.named(group, Violation::new("convergence", self.who_lags(group))));
@@ -91,7 +91,7 @@ impl World<'_> {
         lags.into_iter().find(|(lags, _)| *lags).map(|(_, what)| what)
     }
 
-    /// Where every machine of the group is, in a line.
+    /// Describes the state of every machine of the group in one line.
     fn where_all_are(&self, group: usize) -> String {
         let newest = self.groups[group].roster.newest();
         let mut text = format!(" the newest epoch is {} of {};", newest.epoch.0, newest.strategy);
@@ -129,7 +129,7 @@ impl World<'_> {
         text
     }
 
-    /// Nobody's log or memory holds much more than what was asked to be kept.
+    /// Checks that no log and no memory holds much more than the configured retention.
     fn check_logs(&self) -> Result<(), Violation> {
         let tuning = &self.schedule.tuning;
         for (index, process) in self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.process.as_ref()?))) {
@@ -161,7 +161,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// How long liveness may take.
+    /// The time within which progress is required.
     pub(crate) fn patience(&self) -> Duration {
         let farthest = self.schedule.network.one_way.iter().flatten().max().copied().unwrap_or_default();
         self.schedule.tuning.election * ELECTIONS_MAX + farthest * 20

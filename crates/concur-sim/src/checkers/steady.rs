@@ -1,10 +1,9 @@
-//! A leader that has a quorum all along keeps leading: nobody who is cut off, half or in turns, disturbs it, nor does it when it
-//! comes back.
+//! Checks that a leader with an unbroken quorum keeps leading. A member that is cut off, even partly or on and off, must not disturb it,
+//! nor when it comes back.
 //!
-//! This is asked only where it can be answered for: nothing but partitions strikes, and no message is lost or still on its way from
-//! a time when it was; the leader and a majority reach each other without a break, know each other for an election timeout
-//! already, and when that began nobody had seen a higher ballot. From then on whoever asks to be elected is refused by that
-//! majority, as it hears its leader.
+//! The check applies only where a protocol can guarantee this. Partitions are the only faults, and no message is lost or still delayed by
+//! an earlier fault. The leader and a majority have reached each other without a break for an election timeout, and when that began nobody
+//! had seen a higher ballot. From then on that majority refuses every candidate, because it hears its leader.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::{Episode, Fault};
@@ -15,7 +14,7 @@ use crate::world::steady::Steady;
 use concur_core::{Epoch, Phase, ReplicaId, ReplicaSet, Time};
 use std::time::Duration;
 
-/// After so many looks, two an election timeout, the leader and its majority know each other.
+/// After so many checks, two per election timeout, the leader and its majority know each other.
 const LOOKS: u32 = 3;
 
 /// How long a message may be late.
@@ -31,7 +30,7 @@ impl World<'_> {
         }
     }
 
-    /// The world looks whether the leader is the one that it has to be.
+    /// Checks that a steady leader still leads.
     pub(crate) fn look_at_leader(&mut self, group: usize) -> Result<(), Violation> {
         let newest = self.groups[group].roster.newest().epoch;
         if !self.groups[group].roster.strategy_of(newest).traits.has_leader || !self.is_calm(group) {
@@ -45,7 +44,7 @@ impl World<'_> {
             return Ok(());
         };
         steady.looks += 1;
-        // It may have died of its disk, and not been started since.
+        // A disk fault may have stopped it, and it may not have restarted yet.
         let Some(running) = self.nodes[usize::from(steady.leader.0)].running(group) else { return Ok(()) };
         let protocol = running.replica.inspect();
         if protocol.role == "leader" && protocol.ballot == steady.ballot {

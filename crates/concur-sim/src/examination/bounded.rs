@@ -1,8 +1,8 @@
-//! Memory while a replica is away.
+//! Checks that memory stays bounded while a replica is absent.
 //!
-//! Whole replicas, with the real log and rules of forgetting: one is killed, and the others decide over a thousand batches. A protocol
-//! that forgets by itself keeps about what it was told to; where nothing may be forgotten that a voter lacks, the replica sees to
-//! it that who stays away is gone on without.
+//! The test runs whole replicas, with the real log and truncation rules. It kills one, and the others decide over a thousand batches. A
+//! protocol that truncates by itself keeps about the configured amount. Where a protocol must keep whatever a voter lacks, the replicas
+//! make the absent voter an observer.
 
 use super::Examination;
 use crate::fault::{Episode, Fault};
@@ -18,7 +18,7 @@ const EACH: u32 = 300;
 /// From when until when one is away.
 const AWAY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
 const ELECTION: Duration = Duration::from_millis(200);
-/// What is to be kept for those who lag: values of some thirty batches, and slots without one between them.
+/// The retention for lagging replicas: values of some thirty batches, and slots without one between them.
 const RETAINED_BYTES_MAX: usize = 2_048;
 
 impl<P: Protocol> Examination<P> {
@@ -49,7 +49,7 @@ fn judge(outcome: &Outcome, kept: &[Kept], away: usize) {
     }
 }
 
-/// Clients at those who stay write one short value after the other, each in a batch of its own.
+/// Clients at the remaining replicas write one short value after the other, each in a batch of its own.
 fn schedule<P: Protocol>(away: usize) -> Schedule {
     let options = Options { replicas: Some(3), ordering: Some(Ordering::PerKey), faults: Vec::new(), ..Options::of::<P>() };
     let drawn = Schedule::draw(&options, 7);

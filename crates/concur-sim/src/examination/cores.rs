@@ -1,9 +1,8 @@
-//! A small world of a protocol's cores alone: what a replica does for them is done here by hand, in as few words as it takes.
+//! A small world that runs only a protocol's cores, with a minimal stand-in for the replica around each.
 //!
-//! Each step is one thing that happens to one core, so that whoever examines can look between any two. Records become durable a
-//! while after they were asked for, messages wait for the records that they have to, links lose, repeat and reorder, what is decided
-//! is executed, the state that stands for it is stored a while later, and whoever lacks it is given it. Every decision and every
-//! execution is held against the first of its kind.
+//! Each step is one event at one core, so a test can inspect the world between any two. Records become durable after a delay, and messages
+//! wait for the records that they depend on. Links lose, duplicate and reorder messages. Nodes apply decisions, store the applied state a
+//! while later, and send snapshots to nodes that ask. The world compares what each node decides and applies with what the first one did.
 //!
 //! Not here: membership, sessions, and the real log and engine, which the sweeps have.
 
@@ -23,10 +22,10 @@ use std::time::Duration;
 /// The election timeout of these worlds.
 pub(super) const ELECTION: Duration = Duration::from_millis(200);
 const HEARTBEAT: Duration = Duration::from_millis(40);
-/// How long a state, or a proposal that was refused, is on its way.
+/// How long a snapshot, or a proposal that was refused, is on its way.
 const SOON: Duration = Duration::from_millis(10);
 
-/// How many things may happen at one moment: a core whose timers take no time asks for more.
+/// How many events may happen at one instant. A core whose timers take no time exceeds it.
 const AT_ONCE_MAX: usize = 100_000;
 
 /// How the cores are set up.
@@ -41,9 +40,9 @@ pub(super) struct Setup {
     pub(super) retained_bytes_max: usize,
 }
 
-/// One replica: its core, its disk, and what it has executed.
+/// One replica: its core, its disk, and what it has applied.
 pub(super) struct Node<P: Protocol> {
-    /// The core and what it asks with, while it runs.
+    /// The core and its context, while it runs.
     pub(super) running: Option<(P, Context<P>)>,
     boot: u64,
     timers: BTreeMap<P::Timer, Time>,
@@ -51,9 +50,9 @@ pub(super) struct Node<P: Protocol> {
     /// A checkpoint, and how many records it stands for.
     checkpoint: Option<(Vec<P::Record>, usize)>,
     sequencer: Sequencer,
-    /// What the core was told of that execution waits for.
+    /// The instances that the core was told block applying.
     wanted: BTreeSet<Instance>,
-    /// What is executed, a key: the names of batches in order.
+    /// For each key, the ids of the applied batches, in order.
     chains: BTreeMap<u8, Vec<BatchId>>,
     /// What is stored of it.
     pub(super) stored: Mark<Bytes>,
@@ -63,7 +62,7 @@ pub(super) struct Node<P: Protocol> {
     durable_ballot: u64,
 }
 
-/// What is going to happen.
+/// A scheduled event.
 #[derive(Debug, Clone)]
 enum Thing<M, T> {
     Message { from: ReplicaId, to: usize, message: M },
@@ -75,7 +74,7 @@ enum Thing<M, T> {
     Retry,
 }
 
-/// What was said or persisted, in bytes, each once.
+/// What was sent or persisted, in bytes, each once.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Heard {
     pub(super) messages: BTreeSet<Bytes>,
@@ -120,7 +119,7 @@ pub(super) struct Cores<P: Protocol> {
     pub(super) decided: BTreeMap<Instance, (Value, P::Order)>,
     /// The longest history of each key.
     chains: BTreeMap<u8, Vec<BatchId>>,
-    /// What was proposed and is not executed where it came from.
+    /// What was proposed and is not applied where it came from.
     pending: BTreeMap<BatchId, Value>,
     proposed: u64,
     reads: u64,
@@ -163,8 +162,8 @@ impl<P: Protocol> Cores<P> {
         world
     }
 
-    /// The same group after everybody lost power, with nothing on its way: each is recovered from what is left of it, but for those
-    /// who stay away.
+    /// The same group after everybody lost power, with no message in flight: each node except those in `away` recovers from what `left`
+    /// says.
     pub(super) fn after_power_loss(&self, left: Left, away: ReplicaSet) -> Self {
         let mut twin = Self::empty(Setup { loss: 0, repeats: 0, seed: self.setup.seed ^ self.order, ..self.setup });
         (twin.now, twin.decided, twin.chains) = (self.now, self.decided.clone(), self.chains.clone());
@@ -236,7 +235,7 @@ impl<P: Protocol> Cores<P> {
         self.input(node, Input::Read { id, footprint: Footprint::read(Bytes::copy_from_slice(&[key])) });
     }
 
-    /// A node loses power: of what was not durable some prefix is.
+    /// A node loses power; a prefix of its unsynced records survives.
     pub(super) fn crash(&mut self, node: usize) {
         let kept = self.rng.below(self.nodes[node].disk.unsynced.len() as u64 + 1) as usize;
         let it = &mut self.nodes[node];
@@ -275,7 +274,7 @@ impl<P: Protocol> Cores<P> {
         down.collect::<Vec<_>>().into_iter().for_each(|node| self.start(node));
     }
 
-    /// A core recovered from these records, and what it asks with.
+    /// A core recovered from these records, and its context.
     fn recover(&self, node: usize, records: Vec<P::Record>, now: Time) -> Result<(P, Context<P>), String> {
         let it = &self.nodes[node];
         let mark = typed::<P>(&it.stored);
@@ -286,7 +285,7 @@ impl<P: Protocol> Cores<P> {
         Ok((core, cx))
     }
 
-    /// A twin of a running core: what it says of itself, and what it decides as it recovers.
+    /// A twin of a running core: its inspection, and what it decides as it recovers.
     pub(super) fn twin(&self, node: usize, from: From) -> Result<(Inspection, Vec<Decided<P>>), String> {
         let it = &self.nodes[node];
         let records = match (from, &it.running) {
@@ -305,7 +304,7 @@ impl<P: Protocol> Cores<P> {
         Ok((core.inspect(), decided))
     }
 
-    /// Whether everything that was proposed is executed where it came from.
+    /// Whether everything that was proposed is applied where it came from.
     pub(super) fn is_answered(&self) -> bool {
         self.pending.is_empty()
     }
@@ -315,7 +314,7 @@ impl<P: Protocol> Cores<P> {
         self.decided.values().map(|(value, _)| value.size_bytes() as u64).sum()
     }
 
-    /// Whether everybody runs and has executed everything that anybody has.
+    /// Whether everybody runs and has applied everything that anybody has.
     pub(super) fn agree(&self) -> bool {
         self.nodes.iter().all(|node| node.running.is_some() && node.chains == self.chains)
     }
@@ -324,7 +323,7 @@ impl<P: Protocol> Cores<P> {
         self.nodes[node].running.as_ref().map(|(core, _)| core.inspect())
     }
 
-    /// The next thing happens: to which node, if to one that runs.
+    /// Runs the next event. Returns its node, if that node runs.
     pub(super) fn next(&mut self) -> Option<usize> {
         let ((at, _), thing) = self.queue.pop_first().expect("somebody always tries again");
         self.at_once = if at > self.now { 0 } else { self.at_once + 1 };
@@ -333,7 +332,7 @@ impl<P: Protocol> Cores<P> {
         self.happen(thing)
     }
 
-    /// Lets things happen until `done`, at most for so long; whether it was.
+    /// Runs events until `done` holds, for at most `most`. Returns whether it held.
     pub(super) fn run_until(&mut self, most: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
         let end = self.now + most;
         while !done(self) {

@@ -1,16 +1,16 @@
-//! The examination: everything that a protocol must show before anybody builds on it, as tests that a crate gets by one line.
+//! The conformance suite: the tests that every protocol must pass, which a crate gets with one line.
 //!
 //! ```ignore
 //! concur_sim::check_strategy!(MyProtocol);
 //! ```
 //!
-//! [`check_strategy!`](crate::check_strategy) expands to tests, each named for what it proves. They run the protocol in two worlds:
-//! whole replicas under every fault, as `concur check` does, and its cores alone, where somebody can look between any two steps.
-//! Settings follow the type: `check_strategy!(MyProtocol, seeds = 10_000, liveness = 12)`; see [`Examination`].
+//! [`check_strategy!`](crate::check_strategy) expands to tests, each named for what it proves. They run the protocol in two worlds: whole
+//! replicas under every fault, as `concur check` does, and its cores alone, where a test can inspect them between any two steps. Settings
+//! follow the type: `check_strategy!(MyProtocol, seeds = 10_000, liveness = 12)`; see [`Examination`].
 //!
 //! A failure says which promise broke, why it matters, and the line that replays it.
 //!
-//! It does not prove a protocol: it looks for what is wrong with it, in as many places as its seeds reach.
+//! The suite does not prove a protocol correct: it finds only the defects that its seeds reach.
 
 mod bounded;
 mod cores;
@@ -29,10 +29,10 @@ use concur_core::{Protocol, QuorumSystem};
 use std::marker::PhantomData;
 use std::time::Duration;
 
-/// Tests that examine a protocol: `check_strategy!(MyProtocol)`, in a file of its own under `tests/`, or in a module of its own.
+/// The conformance suite for a protocol: `check_strategy!(MyProtocol)`, in a file of its own under `tests/`, or in a module of its own.
 ///
 /// Settings may follow, in any order: `seeds`, `liveness` and `latency`, the methods of [`Examination`](crate::examination::Examination).
-/// The first seed is drawn anew by nobody: the same tests run in the same way everywhere.
+/// The seeds are fixed: the same tests run in the same way everywhere.
 #[macro_export]
 macro_rules! check_strategy {
     ($protocol:ty $(, $setting:ident = $value:expr)* $(,)?) => {
@@ -105,14 +105,14 @@ pub struct Lone {
 /// After how long a lone write is answered.
 pub type ClosedForm = fn(&Topology, &QuorumSystem, Lone) -> Duration;
 
-/// How many seeds are run, if nothing else is said.
+/// The default number of seeds.
 const SEEDS: u64 = 4;
-/// In how many election timeouts whoever is left must go on, if nothing else is said.
+/// The default number of election timeouts within which the surviving replicas must make progress.
 const LIVENESS: u32 = 20;
 /// How many seeds are added at a time in search of a transition, and how many at most.
 const SEARCH: (u64, u64) = (4, 512);
 
-/// What is examined, and how thoroughly.
+/// The conformance suite for the protocol `P`, with its settings.
 #[derive(Debug)]
 pub struct Examination<P> {
     package: &'static str,
@@ -124,19 +124,19 @@ pub struct Examination<P> {
 }
 
 impl<P: Protocol> Examination<P> {
-    /// The examination that stands in this module of this package: `check_strategy!` says so itself.
+    /// The suite in this module of this package; `check_strategy!` supplies both names.
     pub fn new(package: &'static str, module: &'static str) -> Self {
         Self { package, module, seeds: SEEDS, liveness: LIVENESS, latency: None, protocol: PhantomData }
     }
 
-    /// How many seeds are run with all faults, over all numbers of replicas together: at least 4, one each. `CONCUR_EXAM_SEEDS` in
-    /// the environment goes before it.
+    /// How many seeds are run with all faults, over all numbers of replicas together: at least 4, one each. `CONCUR_EXAM_SEEDS` in the
+    /// environment overrides it.
     pub fn seeds(self, seeds: u64) -> Self {
         Self { seeds, ..self }
     }
 
-    /// In how many election timeouts a write must be executed, once as many replicas are gone for good as the quorums tolerate, and
-    /// once a group has begun.
+    /// In how many election timeouts a write must be applied, once as many replicas are gone for good as the quorums tolerate, and once a
+    /// group has begun.
     pub fn liveness(self, elections: u32) -> Self {
         Self { liveness: elections, ..self }
     }
@@ -190,7 +190,7 @@ impl<P: Protocol> Examination<P> {
         }
     }
 
-    /// Replays one seed, made smaller and drawn if it fails.
+    /// Replays one seed; if it fails, shrinks the run and draws it.
     pub fn replay(&self) {
         let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(seed) = number("CONCUR_EXAM_SEED") else { panic!("CONCUR_EXAM_SEED=N says which seed is to be replayed") };
@@ -237,7 +237,7 @@ impl<P: Protocol> Examination<P> {
         }
     }
 
-    /// The line that runs a test of this examination.
+    /// The command line that runs a test of this suite.
     fn line(&self, test: &str) -> String {
         let inner = self.module.split_once("::").map_or(String::new(), |(_, inner)| format!("{inner}::"));
         format!("cargo test -p {} {inner}{test}", self.package)

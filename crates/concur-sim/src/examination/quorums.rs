@@ -1,12 +1,12 @@
-//! Quorums: which sets are enough, for one to nine voters, looked at one by one.
+//! Checks a protocol's quorums exhaustively for one to nine voters.
 
 use super::Examination;
 use concur_core::{Phase, Protocol, QuorumSystem, ReplicaId, ReplicaSet};
 
 impl<P: Protocol> Examination<P> {
-    /// For 1 to 9 voters: everybody is a quorum and nobody is none; who is added to a quorum takes nothing from it, and who does not
-    /// vote adds nothing; every two sets that are enough, one to learn what was accepted and one to accept, share a voter; and of
-    /// three or more voters one may be lost.
+    /// For 1 to 9 voters: all voters are a quorum and the empty set is not; a superset of a quorum is a quorum, and non-voters do not
+    /// count; every quorum that learns what was accepted intersects every quorum that accepts; and three or more voters tolerate the loss
+    /// of one.
     pub fn quorums(&self) {
         for count in 1..=9 {
             let quorums = P::quorums(ReplicaSet::first(count));
@@ -45,7 +45,7 @@ fn looked_at(quorums: &QuorumSystem, count: usize) -> Result<(), String> {
         }
     }
     for accepts in [Phase::Accept, Phase::Fast] {
-        // The smallest are enough: whatever contains them meets whatever they meet.
+        // Minimal quorums are enough: their supersets intersect whatever they intersect.
         let smallest = |phase: Phase| {
             let is = move |set: ReplicaSet| quorums.is_quorum(phase, set);
             all.iter().copied().filter(move |&set| is(set) && set.iter().all(|id| !is(set.without(id))))

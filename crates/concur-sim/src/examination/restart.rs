@@ -1,10 +1,10 @@
-//! Restarts: after every step of a run, twins recovered from what was persisted.
+//! Checks restarts: after every step of a run, the test recovers twins of a core from what it persisted.
 
 use super::Examination;
 use super::cores::{Cores, ELECTION, From, Left, Setup};
 use concur_core::{Protocol, ReplicaId, ReplicaSet, Rng};
 
-/// How many things happen in a run of which every one is looked behind.
+/// How many steps a run has. The test checks after each.
 const STEPS: usize = 1_000;
 /// After how many of them the whole group loses power.
 const BLACKOUT_EVERY: usize = 50;
@@ -48,8 +48,8 @@ impl<P: Protocol> Examination<P> {
         }
     }
 
-    /// A group that lost power executes a new write without those who stay away, and nothing differently from before; and with them
-    /// everything that anybody had executed.
+    /// After a power loss, the group must apply a new write without the absent replicas and contradict nothing applied before. Once they
+    /// are back, it must apply everything that any replica had applied.
     fn goes_on(&self, mut twin: Cores<P>, step: usize, left: Left, away: ReplicaSet) {
         let (before, bound) = (twin.decided.len(), ELECTION * self.liveness);
         let there = (0..twin.setup.replicas).find(|&node| !away.contains(ReplicaId(node as u8))).unwrap_or(0);
@@ -68,7 +68,7 @@ impl<P: Protocol> Examination<P> {
     }
 }
 
-/// Twins of a core start, show no lower ballot, and decide nothing differently. What one decides of what is durable binds everybody
+/// Twins of a core start, show no lower ballot, and decide nothing differently. What a twin decides from durable records binds all replicas
 /// from then on: its records say that it is decided, though the core may wait for something before it says so itself.
 fn compare<P: Protocol>(world: &mut Cores<P>, node: usize, step: usize) {
     let now = world.inspect(node).map_or(0, |now| now.ballot);

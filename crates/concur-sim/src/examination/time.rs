@@ -1,4 +1,4 @@
-//! How long things take: going on after a loss, and a lone write; and what a quiet core says of itself.
+//! Checks how long recovery from a loss and a lone write take, and what an idle core's inspection reports.
 
 use super::cores::{Cores, ELECTION, Setup};
 use super::wire::busy;
@@ -11,8 +11,8 @@ use std::time::Duration;
 const SEEDS: u64 = 3;
 
 impl<P: Protocol> Examination<P> {
-    /// A new group executes a write within the bound; and so do those who are left when as many as the quorums tolerate are gone at
-    /// once and for good, whoever they are.
+    /// A new group applies a write within the bound; and so do the survivors when as many as the quorums tolerate are gone at once and for
+    /// good, whoever they are.
     pub fn liveness_within_its_bound(&self) {
         let test = "whoever_is_left_goes_on_within_the_bound";
         let mut longest = Duration::ZERO;
@@ -47,8 +47,8 @@ impl<P: Protocol> Examination<P> {
         longest
     }
 
-    /// In a group at rest nothing is undecided, all name one leader if there is one, and what is said to be kept is what can be; in a
-    /// group that is not, roles and ballots make sense after every step.
+    /// In a group at rest nothing is undecided, all name one leader if there is one, and the reported retention is plausible; in a group
+    /// that is not, roles and ballots make sense after every step.
     pub fn inspection(&self) {
         for (replicas, seed) in [(3, 21), (5, 22)] {
             let what = format!("{replicas} cores, seed {seed}");

@@ -1,4 +1,4 @@
-//! What is sent and persisted: written, read, cut, flipped, late, and from strangers.
+//! Checks messages and records: round trips, truncated and corrupted bytes, stale messages, and messages from non-members.
 
 use super::Examination;
 use super::cores::{Cores, ELECTION, Heard, Setup};
@@ -7,14 +7,14 @@ use concur_core::{AnyBoot, AnyEffect, AnyInput, BootCount, Config, Epoch, Mark, 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How many ways of flipping bits are tried, an encoding.
+/// How many bit flips are tried for each encoding.
 const FLIPS: usize = 24;
 /// How many different encodings are looked at.
 const LOOKED_AT: usize = 600;
 
 impl<P: Protocol> Examination<P> {
-    /// Every message and record of a run is read as what was written; cut or flipped, it is refused or read, and nothing panics; and
-    /// a core that is given what came long ago, what cannot be read, or what strangers say, goes on as before.
+    /// Every message and record of a run decodes to what was encoded. Decoding truncated or corrupted bytes never panics. Stale messages,
+    /// unreadable ones and those from non-members do not disturb a core.
     pub fn wire(&self) {
         for (replicas, seed) in [(3, 11), (5, 12)] {
             let what = format!("{replicas} cores, seed {seed}");
@@ -29,7 +29,7 @@ impl<P: Protocol> Examination<P> {
         }
     }
 
-    /// Everything that was said is said again, some of it by a stranger; the group goes on as if nothing were.
+    /// Delivers every message again, some as if from a non-member; the group must go on undisturbed.
     fn stale(&self, world: &mut Cores<P>, heard: &Heard, rng: &mut Rng) {
         let sent = world.sent.clone();
         for (from, to, message) in sent {
@@ -54,7 +54,7 @@ impl<P: Protocol> Examination<P> {
     }
 }
 
-/// A group that was through a good deal, and is quiet again.
+/// A group that had an eventful run and is idle again.
 pub(super) fn busy<P: Protocol>(replicas: usize, seed: u64) -> Cores<P> {
     let mut world = Cores::<P>::new(Setup { replicas, seed, loss: 20_000, repeats: 20_000, retained_bytes_max: 300 });
     let mut rng = Rng::new(seed);
@@ -93,7 +93,7 @@ fn encodings<T: Wire + std::fmt::Debug>(what: &str, all: &BTreeSet<Bytes>, rng: 
     }
 }
 
-/// Bytes that are no message change nothing: nothing is persisted, said, or decided.
+/// Bytes that are no message change nothing: nothing is persisted, sent, or decided.
 fn unreadable<P: Protocol>(heard: &Heard, config: Config, rng: &mut Rng) {
     let strategy = Strategy::of::<P>();
     let boot = AnyBoot { records: Vec::new(), mark: Mark::start(Epoch(1)), first: None, fresh: false, boot: BootCount(1) };

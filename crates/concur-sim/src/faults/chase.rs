@@ -1,10 +1,10 @@
-//! Whoever just did something rare is struck: began to lead, finished what another left, lost what it had proposed. What protocols
-//! must get right there shows only when the next such thing follows before this one is known everywhere.
+//! The chase strikes a node that just did something rare: it began to lead, finished another's work, or lost its proposal. Defects in these
+//! paths show only when the next such event follows before all nodes know of this one.
 //!
-//! A strike cuts a node off, before anything of it arrives or between two of its messages, often until the next strike, so that one
-//! after the other is left with what only it has. Sometimes the node loses power as well, sometimes half of the others do and are
-//! back at once, so that what they forget they are asked for again. Where nobody leads, one that lost power is often struck once
-//! more, in what it does about that, and then hidden while the others finish without it; its clients still reach it.
+//! A strike cuts a node off, before any of its messages arrives or between two of them, often until the next strike. So one node after
+//! another is left with data that only it has. Sometimes the node loses power as well. Sometimes half of the others do and restart at once,
+//! so that they are asked again about whatever they failed to persist. In a leaderless protocol, the chase often strikes a node again while
+//! it recovers from a power loss, and then hides it while the others finish without it; its clients still reach it.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::{Episode, apart};
@@ -15,7 +15,7 @@ use concur_core::{Epoch, Health, ReplicaId, ReplicaSet};
 use concur_replica::Status;
 use std::time::Duration;
 
-/// How many nodes are struck in a run because they were at something delicate.
+/// How many nodes a run may strike while they change epoch or transfer state.
 const BLOWS_MAX: u32 = 12;
 
 impl World<'_> {
@@ -43,7 +43,7 @@ impl World<'_> {
         }
     }
 
-    /// A node passed a transition. The rarer it is, the likelier that is a reason; where somebody leads, leading is.
+    /// A node made a transition. The rarer it is, the likelier a strike; where there is a leader, becoming it triggers the strike.
     pub(crate) fn chase_passing(&mut self, group: usize, node: usize, name: &'static str) {
         if self.chase.episodes == 0 {
             return;
@@ -54,11 +54,11 @@ impl World<'_> {
         self.chase.passed_all += 1;
         let prey = self.chase.prey == Some(node);
         let odds = match (delicate(name), self.groups[group].drawn.strategy.traits.has_leader, self.chase.patient) {
-            // What is passed on the way from one epoch to the next is rare enough, and matters most.
+            // Transitions of an epoch change are rare enough, and matter most.
             (Some(_), ..) => 1 + passed / 4,
             (None, true, _) => passed * 8,
             (None, false, false) => passed.min(4),
-            // Its share of all that is passed. Whoever is to be struck again is hardly struck in what everyone does all the time.
+            // The odds follow its share of all transitions. A second strike hardly ever comes at a common transition.
             (None, false, true) => 1 + passed * (if prey { 64 } else { 8 }) / self.chase.passed_all,
         };
         if (prey || self.now >= self.chase.quiet_until) && self.rng.below(odds) == 0 {
@@ -72,13 +72,13 @@ impl World<'_> {
     fn plan_strike(&mut self, node: usize) {
         let mut strike = [Strike::PowerLoss, Strike::CutOff, Strike::CutOff, Strike::Forget, Strike::Forget][self.rng.below(5) as usize];
         if self.chase.patient {
-            // One that has lost power is struck once more in what it does about that, and then nobody hears of it for long.
+            // A node that lost power is struck again while it recovers, and then stays hidden for long.
             strike = if self.chase.prey.take() == Some(node) { Strike::Hide } else { Strike::PowerLoss };
             self.chase.prey = (strike == Strike::PowerLoss).then_some(node);
         }
         let farthest = self.farthest(node);
         let most = match self.rng.below(3) {
-            // What half of the others forget matters as long as nobody has heard of the node.
+            // What half of the others lose matters as long as nobody has heard of the node.
             _ if strike == Strike::Forget => farthest / 2,
             // What a node is hidden with is what it did last: it takes a while to get there.
             0 if strike != Strike::Hide => farthest / 2,
@@ -106,7 +106,6 @@ impl World<'_> {
         self.schedule.network.one_way[node].iter().max().copied().unwrap_or_default()
     }
 
-    /// Strikes.
     pub(crate) fn strike_chased(&mut self, node: usize, strike: Strike) -> Result<(), Violation> {
         if self.chase.episodes == 0 {
             return Ok(());
@@ -144,12 +143,12 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Every machine stands where it is.
+    /// The identity mapping from machines to places.
     pub(crate) fn everywhere(&self) -> Vec<usize> {
         (0..self.nodes.len()).collect()
     }
 
-    /// A node passed something delicate: it may lose power at once, or a little later; or whoever it gets its state from does.
+    /// A node is changing epoch or catching up: it, or the source of its state, may lose power at once or a little later.
     pub(crate) fn harass(&mut self, group: usize, node: usize, name: &'static str) {
         if !self.schedule.harassed || self.healed || self.chase.blows >= BLOWS_MAX {
             return;
@@ -189,7 +188,7 @@ impl World<'_> {
         self.at(up_again, Thing::Restart { node });
     }
 
-    /// A node is not kept cut off any longer, unless another strike did that.
+    /// Reconnects the node that this strike cut off, unless a later strike has taken its place.
     pub(crate) fn unchase(&mut self, strike: u64) {
         if self.chase.isolated.is_some_and(|(_, by)| by == strike) {
             self.release_chased();
@@ -203,7 +202,7 @@ impl World<'_> {
     }
 }
 
-/// The odds in a million that passing something between two epochs, or in getting state, brings a blow; `None` if it is neither.
+/// The odds in a million that a transition in an epoch change, or in catching up, triggers a power loss; `None` if it is neither.
 fn delicate(name: &str) -> Option<u32> {
     Some(match name {
         "seal proposed" | "promotion proposed" | "seal executed" | "epoch entered" => 50_000,
@@ -214,7 +213,7 @@ fn delicate(name: &str) -> Option<u32> {
     })
 }
 
-/// What a crash strikes that finds a replica so.
+/// The coverage name for a crash of a replica in this state.
 fn crashes(status: &Status) -> &'static str {
     match status.role {
         "joining" if status.fetching => "newcomer crashed in its transfer",

@@ -1,5 +1,5 @@
-//! Disks that lie, and what is damaged or gone on them while a node is down. A machine's disk holds what all its groups need: it is hurt only
-//! while enough others are left in each.
+//! Disks that misreport writes, and files that are damaged or lost while a node is down. A machine's disk serves all its groups, so a fault
+//! damages it only while each group has enough other members.
 
 use crate::fault::Fault;
 use crate::world::World;
@@ -91,8 +91,7 @@ impl World<'_> {
         }
     }
 
-    /// Changes a byte of the log that is durable, and that something durable behind it attests: the log must notice. As long as
-    /// enough others are left.
+    /// Changes a durable byte of the log that a later durable write attests, if enough other members are left. The log must detect it.
     pub(crate) fn flip(&mut self, index: usize) {
         let (attested, segment_bytes) = (self.nodes[index].attested, self.schedule.tuning.segment_bytes);
         if !self.may_hurt(index) || attested == 0 || self.nodes[index].lie.is_some() || self.nodes[index].flipped.is_some() {
@@ -103,7 +102,7 @@ impl World<'_> {
         if first >= attested {
             return;
         }
-        // Most of a block is empty: a few tries find something that means something.
+        // Most of a block is empty: a few tries find a byte that is in use.
         let mut block = vec![0; BLOCK];
         for _ in 0..16 {
             let position = self.rng.between(first, attested - 1);

@@ -1,14 +1,14 @@
-//! Disks that are lost, hurt, or put back as they were, and the lives that follow.
+//! Disks that are lost, damaged or replaced by an old copy, and the incarnations that follow.
 //!
-//! Nobody who is careful loses so much that too few are left: a disk is hurt only while, in every group, those that are not are a quorum of
-//! the last configuration, hold its beginning durably, and would be one in whatever is about to follow it. What was lost is another life
-//! of the disk; it comes in as an observer, until the operators have had the member rebuilt.
+//! These faults never destroy a quorum. They damage a disk only while, in every group, the undamaged members are a quorum of the latest
+//! configuration, hold the start of its epoch durably, and would be a quorum of any configuration about to follow. A lost disk comes back
+//! with another incarnation, and its member is an observer until the operators have rebuilt it.
 //!
-//! Half of the disks are lost at the worst of moments: a minority was cut off and missed what was decided, and as soon as the disk is
-//! gone, that minority and the disk's next life are a majority, and whoever knows better is cut off.
+//! Half of the disks are lost at the worst of moments: a minority was cut off and missed what was decided, and as soon as the disk is gone,
+//! that minority and the disk's next incarnation are a majority, and the members that know the decisions are cut off.
 //!
-//! An old copy is put back as soon as every voter knows better, by the rule of [`DiskSeen`](concur_peers::DiskSeen) and by what it heard: they
-//! have nothing to do with it (as the server's streams refuse it), and whoever watches it empties the disk.
+//! An old copy is put back as soon as every voter can detect it, by the rule of [`DiskSeen`](concur_peers::DiskSeen) and by what it heard:
+//! the voters refuse it, as the server's streams do, and the operator empties the disk.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::{Episode, Fault, apart, is_aimed};
@@ -39,8 +39,8 @@ impl World<'_> {
             && self.is_sound(group, newest, |node| node != index)
     }
 
-    /// Whether those that are not hurt, and `others` than those that are about to be, are a quorum of a configuration and of all that
-    /// its promises may lead to.
+    /// Whether the undamaged members that `others` accepts are a quorum of a configuration, and of every one that its promised promotions
+    /// may lead to.
     pub(crate) fn is_sound(&self, group: usize, configuration: &Configuration, others: impl Fn(usize) -> bool) -> bool {
         let unhurt = self.unhurt(group, others);
         let promised: Vec<ReplicaId> =
@@ -49,7 +49,7 @@ impl World<'_> {
             let mut next = configuration.clone();
             for (_, &id) in promised.iter().enumerate().filter(|(place, _)| some & 1 << place != 0) {
                 let change = Change::Promote { id, incarnation: 1 };
-                // Whoever is replaced by one of them is not there to be replaced by another.
+                // A member that one learner replaces cannot be replaced by another.
                 next = next.next(&change, |name| Some(self.groups[group].roster.strategy(name))).unwrap_or(next);
             }
             self.groups[group].roster.is_quorum(&next, unhurt)
@@ -67,7 +67,7 @@ impl World<'_> {
         self.groups[group].roster.is_quorum(newest, self.unhurt(group, |node| self.nodes[node].locals[group].entered >= newest.epoch))
     }
 
-    /// A life that no disk had.
+    /// An incarnation that no disk has had.
     pub(crate) fn next_life(&mut self) -> u64 {
         self.lives += 1;
         1_000 + self.lives
@@ -106,7 +106,7 @@ impl World<'_> {
         }
     }
 
-    /// A minority of those that are in, without `node`; machines, not members.
+    /// A minority of the members, without `node`; machines, not members.
     fn some_others(&mut self, node: usize) -> ReplicaSet {
         let mut others: Vec<usize> = self.present().into_iter().filter(|&other| other != node).collect();
         let minority = others.len() / 2;
@@ -122,20 +122,20 @@ impl World<'_> {
         self.note_cuts();
     }
 
-    /// What an episode of lost disks cut off is not cut off any longer.
+    /// Reconnects the machines that an episode of lost disks cut off.
     pub(crate) fn mend_cut(&mut self, index: usize) {
         if let Some(machines) = self.turns.remove(&index) {
             self.links.cut(&apart(machines), &self.everywhere(), false);
         }
     }
 
-    /// Whoever watches a node is going to empty its disk.
+    /// Schedules the operator's emptying of a node's disk.
     pub(crate) fn plan_rebirth(&mut self, node: usize) {
         let later = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64 * 2));
         self.after(later, Thing::Reborn { node });
     }
 
-    /// Another life of a disk begins, empty, if the machine is still in.
+    /// Starts an empty disk with another incarnation, if the machine is still a member.
     pub(crate) fn reborn(&mut self, node: usize) -> Result<(), Violation> {
         if !(self.nodes[node].damaged || self.nodes[node].shunned) {
             return Ok(());
@@ -164,7 +164,7 @@ impl World<'_> {
     /// everyone that votes would notice.
     pub(crate) fn copy_or_put_back(&mut self, index: usize, episode: &Episode) {
         let Some(node) = episode.nodes.iter().next().map(|id| usize::from(id.0)) else { return };
-        // Somebody has to watch the disk, and empty it.
+        // This needs an operator, who empties the disk.
         if self.nodes[node].is_hurt() || !self.nodes[node].may_start() || !self.schedule.operated {
             self.nodes[node].copy = None;
             return;
@@ -189,7 +189,7 @@ impl World<'_> {
     }
 
     fn copy(&mut self, index: usize) {
-        // One that is a quorum by itself would go on deciding or reading, whatever others think of it.
+        // A node that is a quorum by itself would keep deciding or reading although its peers refuse it.
         let alone = |(group, running): (usize, &Running)| {
             let id = self.nodes[index].locals[group].id.unwrap_or_default();
             self.groups[group].roster.is_part_quorum(&running.replica.status().configuration, ReplicaSet::one(id))

@@ -1,4 +1,4 @@
-//! Whether a load makes sense.
+//! Validates a load.
 
 use crate::load::model::{Load, LoadError, REPLICAS_MAX, Trouble};
 use crate::load::node::founding;

@@ -1,4 +1,4 @@
-//! Who asks for what.
+//! The clients of a load, and the operations that they send.
 
 use crate::load::model::{Keys, Load};
 use crate::load::node::Turn;
@@ -8,9 +8,9 @@ use concur_kv::{Command, Put, Query, RangeQuery};
 use concur_replica::Request;
 use std::time::Duration;
 
-/// So many keys each client has of its own.
+/// How many private keys each client has.
 const OWN_KEYS: u64 = 16;
-/// No replica gives up in a run.
+/// So long that no request times out in a run.
 const TIMEOUT: Duration = Duration::from_secs(1 << 30);
 
 /// All clients and what they asked for.
@@ -28,7 +28,7 @@ pub(super) struct Crowd {
     rng: Rng,
 }
 
-/// The program that all clients are, where it needs a processor of the replicas' machine.
+/// The one program that runs all clients, where it needs a processor of the replicas' machine.
 #[derive(Debug, Default)]
 pub(super) struct Program {
     /// Answers that came: the operation, who answered, and whether it was done.
@@ -40,7 +40,6 @@ pub(super) struct Program {
     pub(super) worked: Duration,
 }
 
-/// One operation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Operation {
     pub(super) client: usize,

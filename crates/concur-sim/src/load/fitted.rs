@@ -1,4 +1,4 @@
-//! What work takes on a machine that somebody measured: a small file, and how it is made of what `concur bench` says.
+//! The costs of a measured machine: their file, and how they are fitted to the results of `concur bench`.
 
 use crate::load::{Clients, Cost, Keys, Load, LoadError, Measured, run};
 use concur_core::Strategy;
@@ -6,7 +6,7 @@ use concur_kv::Ordering;
 use std::fmt;
 use std::time::Duration;
 
-/// What work takes on a machine, where that is, and when it was measured. As text it is a file with a line for each.
+/// A machine's costs, which machine it is, and when it was measured. As text it is a file with a line for each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FittedCost {
     /// The machine, in a few words.
@@ -17,14 +17,14 @@ pub struct FittedCost {
     pub cost: Cost,
 }
 
-/// What `concur bench` says of three members of one machine, which it shares.
+/// What `concur bench` measured of three members on the machine that it ran on.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Bench {
     /// How many clients wrote all the time.
     pub clients: usize,
     /// How many writes a second were answered.
     pub throughput: f64,
-    /// How many microseconds half of the writes took at most.
+    /// The median latency of a write, in microseconds.
     pub p50_us: f64,
     /// How many microseconds of a processor the three members needed for a write.
     pub servers_us: f64,
@@ -34,7 +34,7 @@ pub struct Bench {
 
 /// The way from a process to another of the same machine and back, when both wait for it.
 const LOOPBACK: Duration = Duration::from_micros(30);
-/// So many answers say what a load takes, and so many more for each client.
+/// How many answers a simulated bench measures: a base, and more for each client.
 const ANSWERS: (usize, usize) = (300, 10);
 
 type Field = fn(&mut Cost) -> &mut u64;
@@ -138,7 +138,7 @@ type Logs = [f64; 6];
 /// Where the search begins, in nanoseconds.
 const BEGIN: Logs = [20_000.0, 5_000.0, 10_000.0, 200_000.0, 10_000.0, 5_000.0];
 const ROUNDS: usize = 10;
-/// How far a logarithm is moved to see what follows: less would drown in what changes by chance.
+/// The step for estimating slopes; a smaller one would drown in noise.
 const NUDGE: f64 = 0.1;
 
 fn cost(logs: &Logs) -> Cost {

@@ -25,7 +25,7 @@ impl Machine {
     }
 }
 
-/// Something that serves so many replicas at once, and the others in the order in which they asked.
+/// A resource that serves a fixed number of replicas at once, and queues the others in order.
 #[derive(Debug)]
 pub(super) struct Turns {
     free: usize,

@@ -21,7 +21,7 @@ pub struct Load {
     pub ordering: Ordering,
     /// Whether a message for a quorum goes only to one at first.
     pub thrifty: bool,
-    /// Who asks.
+    /// The clients and their operations.
     pub clients: Vec<Clients>,
     /// Which keys they touch.
     pub keys: Keys,
@@ -124,7 +124,7 @@ pub enum Trouble {
     /// These replicas lose power, and start again from their disks. Nobody is told: the other replicas, and the clients that wait for an
     /// answer, notice after an election timeout.
     Down {
-        /// Which.
+        /// The replicas that go down.
         replicas: Vec<usize>,
         /// From when on.
         from: Duration,
@@ -133,7 +133,7 @@ pub enum Trouble {
     },
     /// A replica's syncs take longer.
     SlowDisk {
-        /// Which.
+        /// The slow replica.
         replica: usize,
         /// So many times as long.
         factor: u32,
@@ -144,7 +144,7 @@ pub enum Trouble {
     },
     /// A replica's steps take longer.
     SlowProcessor {
-        /// Which.
+        /// The slow replica.
         replica: usize,
         /// So many times as long.
         factor: u32,
@@ -155,7 +155,7 @@ pub enum Trouble {
     },
     /// No message arrives that leaves one of two places for the other.
     Cut {
-        /// The two.
+        /// The two places.
         places: (usize, usize),
         /// From when on.
         from: Duration,

@@ -1,4 +1,4 @@
-//! A replica on its machine: what is durable of it, and its process.
+//! A replica on its machine: its durable state and its process.
 
 use crate::load::model::{Cost, Load};
 use crate::load::store::Store;
@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(super) const GROUP: GroupId = GroupId(0);
 /// A checkpoint is written when the log has grown by so much.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
-/// So many requests a step handles at most.
+/// The most requests that one step handles.
 const STEP_REQUESTS_MAX: usize = 256;
 
 /// A replica, whether it runs or not.
@@ -183,7 +183,7 @@ impl Node {
 }
 
 impl Process {
-    /// What the next step handles of the requests that came. A node reads from its connections by turns, so one that is swamped goes on answering.
+    /// Takes the requests for the next step. A node reads from its connections by turns, so one that is swamped goes on answering.
     pub(super) fn take_requests(&mut self) {
         let taken = self.requests.len().min(STEP_REQUESTS_MAX);
         for (request, bytes) in self.requests.drain(..taken) {

@@ -1,5 +1,5 @@
-//! What goes between clients and replicas. A request or answer that is lost is asked again after an election timeout. Where a connection may
-//! be cut, a replica that is reached need not reach others: who waits for two timeouts turns to the next one.
+//! Requests and answers between clients and replicas. If either is lost, the client retries after an election timeout. Where links may be
+//! cut, a reachable replica need not reach the others, so a client that has waited two timeouts turns to the next replica.
 
 use crate::load::clients::Operation;
 use crate::load::model::{Answer, Trouble};

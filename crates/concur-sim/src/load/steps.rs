@@ -1,4 +1,4 @@
-//! How a replica is driven, as a node drives it: what came is offered, a step handles all of it, and what that asks for is done.
+//! Drives a replica as a node does: offers the events that arrived, runs one step for all of them, and performs its output.
 
 use crate::load::model::{Sent, Trouble};
 use crate::load::node::{GROUP, Node, Process, Turn, settings, wall_ms};
@@ -96,7 +96,7 @@ impl System<'_> {
         let node = &mut self.nodes[index];
         let process = node.process.as_mut().expect("it runs");
         let at = process.replica.wake_at().max(self.now + Duration::from_nanos(1));
-        // One that comes too early looks again.
+        // A wake-up that comes too early checks again.
         if process.wake_at.is_none_or(|planned| planned > at) {
             process.wake_at = Some(at);
             let boot = node.boot;
@@ -175,7 +175,7 @@ impl System<'_> {
         self.set_wake(index);
     }
 
-    /// The engine takes no time, and what it reads for others neither.
+    /// The engine takes no time, to write or to read snapshots for others.
     fn store(&mut self, index: usize, out: &mut Output) {
         let node = &mut self.nodes[index];
         if let Some((frontier, urgent)) = node.store(out) {

@@ -4,10 +4,9 @@ use bytes::Bytes;
 use concur_core::{At, Change, Corrupt, Footprint, StateMachine};
 use concur_kv::{Config, Kv, Ordering};
 
-/// The store.
 pub(super) struct Store {
     kv: Kv,
-    /// Whether anybody will read its durable image, which costs as much as applying.
+    /// Whether anybody will read its durable form, which costs as much as applying.
     kept: bool,
     /// How many commands were applied since somebody looked.
     applied: std::cell::Cell<u64>,

@@ -16,7 +16,7 @@ use std::time::Duration;
 const START: Time = Time(1_000_000_000);
 /// In how many election timeouts somebody leads, if nobody does from the beginning.
 const SETTLED_ELECTIONS: u32 = 8;
-/// So many events at one moment say that time stands still.
+/// This many events at one instant mean that time stands still.
 const AT_ONCE_MAX: u64 = 100_000;
 
 /// The system. See the [module](self).
@@ -42,7 +42,7 @@ pub(super) struct System<'a> {
     pub(super) measured: Measured,
 }
 
-/// Something that happens.
+/// A scheduled event.
 pub(super) enum Thing {
     /// A message arrives.
     Message { to: usize, from: usize, bytes: Bytes },
@@ -181,7 +181,7 @@ impl<'a> System<'a> {
         self.measured
     }
 
-    /// Puts a thing into the queue.
+    /// Schedules an event.
     pub(super) fn at(&mut self, at: Time, thing: Thing) {
         self.queue.push(at, thing);
     }

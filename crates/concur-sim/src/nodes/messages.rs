@@ -12,7 +12,7 @@ use concur_replica::{Event, Outgoing};
 use std::time::Duration;
 
 impl World<'_> {
-    /// Sends to whoever has that number in the group, if a connection between the two can be made.
+    /// Sends to the member with that number in the group, if a connection between the two can be made.
     pub(crate) fn send(&mut self, group: usize, from: usize, outgoing: Outgoing) {
         let Some(to) = self.groups[group].roster.machine(outgoing.to) else { return };
         let Some(me) = self.nodes[from].locals[group].id else { return };
@@ -39,8 +39,8 @@ impl World<'_> {
         }
     }
 
-    /// Whether a node has nothing to do with another: it met that in a later life, or the other way round. Who is refused for an old copy of
-    /// its disk by one of its peers says nothing more to anybody.
+    /// Whether two nodes refuse each other: one has seen a later incarnation, or a later state, of the other's disk. A node that one peer
+    /// has refused for an old copy of its disk talks to nobody any more.
     fn refuses(&self, node: usize, other: usize) -> bool {
         let later = |a: usize, b: usize| {
             let (a, start) = (&self.nodes[a], self.nodes[b].disk_start());
@@ -49,7 +49,7 @@ impl World<'_> {
         self.nodes[node].shunned || self.nodes[other].shunned || later(node, other) || later(other, node)
     }
 
-    /// Whether a message to a node that is down is late by more than that: whoever starts again hears of what it began before.
+    /// Whether a message to a node that is down is delayed, so that the node may get answers to what it began before its restart.
     fn waits_for_restart(&mut self) -> bool {
         !self.healed && self.schedule.late && self.rng.chance(600_000)
     }
@@ -58,7 +58,7 @@ impl World<'_> {
         let Letter { to, from, sender, start, log_durable, foreign, level, bytes, stale } = letter;
         let group = Envelope::group_of(&bytes).and_then(|id| (0..self.groups.len()).find(|&group| id_of(group) == id));
         let Some(group) = group else { return Err(Violation::new("envelope", format!("r{node} gets a message for no group"))) };
-        // Whoever came in again since has another number, and an old copy hears from nobody.
+        // A machine that has rejoined since has another number, and a node on an old copy receives nothing.
         if self.nodes[node].locals[group].id != Some(to) || self.nodes[node].shunned || (!stale && self.links.is_cut(sender, node)) {
             return Ok(());
         }
@@ -82,7 +82,7 @@ impl World<'_> {
         self.offer(group, node, Event::Message { from, bytes })
     }
 
-    /// What connections begin with: each run of a process says once which feature level its program knows.
+    /// The handshake: each run of a process says once which feature level its program knows.
     fn hear_level(&mut self, group: usize, node: usize, from: ReplicaId, run: (u64, u64), level: u32) -> Result<(), Violation> {
         if self.schedule.first_level() == FEATURE_LEVEL {
             return Ok(()); // Nothing is ever raised.
@@ -110,7 +110,7 @@ impl World<'_> {
         self.offer(group, node, Event::Message { from, bytes })
     }
 
-    /// A connection tells something of a peer: every group that both are in hears of it.
+    /// A connection reports a peer's health to every group that both nodes are members of.
     pub(crate) fn hint(&mut self, node: usize, about: usize, health: Health) -> Result<(), Violation> {
         for group in 0..self.groups.len() {
             let id = self.nodes[about].locals[group].id;

@@ -78,8 +78,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A replica does not know the session of a client, in which nothing was applied any more for as long as one lives, whatever wall
-    /// clocks say. Where the group began without agreeing on time, sessions may have ended by logged time.
+    /// A replica does not know a client's session. Checks that nothing was applied in it for its whole time to live, whatever wall clocks
+    /// say. If the group began without agreeing on time, the session may have ended by logged time instead.
     fn check_session_ended(&self, group: usize, index: usize, client: usize, attempt: u32) -> Result<(), Violation> {
         let Group { clients, ledger, .. } = &self.groups[group];
         let Some((session, ops)) = clients[client].session_of(attempt) else { return Ok(()) };
@@ -88,7 +88,7 @@ impl World<'_> {
         let (ttl, logged_ms) = (self.schedule.tuning.session_ttl, ledger.decisions.logged_ms());
         let idle = self.now.since(active_at);
         let by_the_log = self.schedule.first_level() == 0 && active_ms + ttl.as_millis() as u64 <= logged_ms;
-        // The monotonic clock of whoever tells the time may run fast by a tenth.
+        // The monotonic clock of the member that proposes ticks may run fast by a tenth.
         if by_the_log || idle * 11 / 10 > ttl {
             return Ok(());
         }

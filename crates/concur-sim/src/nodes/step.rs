@@ -1,5 +1,4 @@
-//! A step of a node: what comes is offered, the replicas that have something to do take a step, and what they ask for is done. Whatever a
-//! step shows is looked at.
+//! A step of a node: it offers events to its replicas, steps those that have work, and performs their output. The checkers see every step.
 
 use crate::checkers::ledger::Violation;
 use crate::nodes::id_of;
@@ -82,7 +81,7 @@ impl World<'_> {
         self.end_turn(index)
     }
 
-    /// Does what a step of a group's replica asks for, but for writing its records: that is done for all groups at once.
+    /// Does what a step of a group's replica asks for, except writing its records: that is done for all groups at once.
     pub(crate) fn perform(&mut self, group: usize, index: usize, out: &mut Output) -> Result<(), Violation> {
         self.witness(group, index, out)?;
         for outgoing in out.sends.drain(..) {
@@ -172,13 +171,13 @@ impl World<'_> {
         let running = self.nodes[index].running_mut(group).expect("only a running replica steps");
         let (next, epoch) = (running.replica.settings().strategy.traits.name, running.replica.settings().config.epoch);
         let passed = out.notes.iter().any(|(name, _)| *name == "seal executed");
-        // What it executes as it starts may end the epoch in which it went down.
+        // What it applies as it starts may end the epoch in which it went down.
         let before = if passed { epoch.0.saturating_sub(1) } else { epoch.0 };
         let first = self.groups[group].roster.strategy_of(Epoch(before)).traits.name;
         running.voted_by.replace(next).unwrap_or(first)
     }
 
-    /// A transition was passed. One of the run's own protocol counts only where that was at work: others have some of the same name.
+    /// Counts a transition. One of the swept protocol counts only if that protocol made it, since others have transitions of the same name.
     fn note_passed(&mut self, voted_by: &'static str, name: &'static str) {
         let own = self.schedule.strategy.traits;
         if voted_by == own.name || !own.transitions.contains(&name) {
@@ -186,8 +185,8 @@ impl World<'_> {
         }
     }
 
-    /// Whether a replica leads, in which epoch and at which ballot: nobody else must, nor must another run of it. Whoever coordinates
-    /// is held to that too, and is no leader otherwise.
+    /// The epoch and ballot at which a replica leads. Checks that no other replica, and no other run of this one, leads at them. A
+    /// coordinator gets the same check, but does not otherwise count as a leader.
     pub(crate) fn leads(&mut self, group: usize, index: usize) -> Result<Option<(Epoch, u64)>, Violation> {
         let (boot, shunned) = (self.nodes[index].boot, self.nodes[index].shunned);
         let running = self.nodes[index].running(group).expect("only a running replica leads");
@@ -201,13 +200,13 @@ impl World<'_> {
             return Ok(None);
         }
         let me = ReplicaId(index as u8);
-        // A round is coordinated by several, one after the other: what is shown of a ballot is its round, and it has an owner.
+        // Several replicas may coordinate a round in turn. The inspection shows only a ballot's round, so the owner is added.
         let owner = (!has_leader).then_some(me);
         self.groups[group].ledger.leads((me, boot), (epoch, protocol.ballot, owner))?;
         Ok(has_leader.then_some((epoch, protocol.ballot)))
     }
 
-    /// What was executed is what everyone executes, and nothing behind a seal.
+    /// Checks that all replicas apply the same, and nothing of an epoch after its reconfiguration entry.
     fn executed(&mut self, group: usize, index: usize, out: &Output) -> Result<(), Violation> {
         let me = ReplicaId(index as u8);
         let running = self.nodes[index].running_mut(group).expect("only a running replica executes");

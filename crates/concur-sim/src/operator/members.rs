@@ -1,5 +1,5 @@
-//! Who is in, as a group's operator sees to it: machines that came in are started, those that were removed are stopped for good, and members
-//! whose disks were lost are rebuilt.
+//! An operator looks after its group's members: it starts added machines, stops removed ones for good, and rebuilds members whose disks
+//! were lost.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
@@ -13,7 +13,7 @@ use concur_peers::{Change, Configuration, Member, Role};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How many epochs there may be after everything is healed: what was promised is kept, and that is all.
+/// How many epochs there may be after everything is healed: only pending changes may still complete.
 const EPOCHS_AFTER_MAX: u64 = 40;
 
 impl World<'_> {
@@ -50,7 +50,7 @@ impl World<'_> {
             return;
         };
         match member.role {
-            // Until all know of it, an observer may still be promoted in the life that is over.
+            // Until all know of it, an observer may still be promoted with its old incarnation.
             Role::Observer if !self.is_met(group, node, member.id) => {}
             Role::Promised { .. } => {}
             Role::Voter if member.incarnation != life.incarnation => {
@@ -71,7 +71,7 @@ impl World<'_> {
         }
     }
 
-    /// Whether all that run know in which life a node's disk is.
+    /// Whether all running members know the incarnation of a node's disk.
     fn is_met(&self, group: usize, node: usize, id: ReplicaId) -> bool {
         let life = self.nodes[node].life.incarnation;
         let mut others = self.nodes.iter().enumerate().filter(|&(other, _)| other != node).filter_map(|(_, node)| node.running(group));
@@ -122,7 +122,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A machine that came in is started.
+    /// A machine that was added is started.
     pub(crate) fn enlist(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
         if self.nodes[node].locals[group].id != Some(id) || self.nodes[node].locals[group].may_start {
             return Ok(());

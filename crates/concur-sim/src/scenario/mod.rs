@@ -1,19 +1,19 @@
-//! Scenarios as text: a few replicas' votes, driven message by message, and what must hold at the end of each step.
+//! Scenarios as text: the protocol cores of a few replicas, driven message by message, and what must hold at the end of each step.
 //!
-//! A file tells one story: the figures and counter-examples of the papers, each named for what it proves. Nothing happens that the
-//! file does not say: a message stays on its way until it is delivered or lost, a timer fires when a replica is told to wake. The
-//! votes are the real ones, started from the registry; there is no replica around them, no batching, no execution. That two
-//! replicas never decide one instance differently is checked at every step, said or not.
+//! A file is one scenario, such as a figure or counter-example from a paper, and is named for what it proves. Nothing happens that the file
+//! does not say: a message stays on its way until it is delivered or lost, a timer fires when a replica is told to wake. The cores are the
+//! real ones, started from the registry; there is no replica around them, no batching, no state machine. Every step also checks that no two
+//! replicas decide an instance differently.
 //!
-//! A line is a step; `#` begins a remark. Replicas are `r0`, `r1`, …; several are written one after the other; `all` are all.
+//! A line is a step; `#` begins a comment. Replicas are `r0`, `r1`, …; several are written one after the other; `all` are all.
 //!
 //! | step | what happens |
 //! | --- | --- |
 //! | `strategy raft` | which protocol; first of all |
 //! | `message_bytes 1` | how many bytes of values one message carries, at least one value; before `replicas` |
 //! | `replicas 5` | how many vote |
-//! | `r0 submits a` | it is given a batch of this name, which interferes with everything; `a of k1 k2`: with these keys only |
-//! | `r0 seals x` | it is given a seal of this name |
+//! | `r0 submits a` | it gets a batch of this name, which conflicts with everything; `a of k1 k2`: with these keys only |
+//! | `r0 seals x` | it is given a reconfiguration entry of this name |
 //! | `deliver r0 > r1` | what is on its way arrives, in the order in which it was sent; `deliver r0 > r1 Vote`: only such messages, `last`: only the last one |
 //! | `lose r0 > r1 r2` | it never arrives; with a kind as well |
 //! | `repeat r0 > r1 Vote` | what is on its way is doubled |
@@ -24,17 +24,17 @@
 //! | `r0 holds its disk` | what it persists from now on is not durable, until `r0 syncs` |
 //! | `r0 crashes`, `r0 restarts` | what is not durable is gone, and so is what it had not sent; it starts from its records |
 //! | `r0 hears that r1 is down` | a hint; or `up` |
-//! | `r0 wants 0.3` | its execution waits for this instance |
-//! | `r0 reads` | it is asked for a frontier |
+//! | `r0 wants 0.3` | it cannot apply further without this instance |
+//! | `r0 reads` | it is asked for a read index |
 //! | `heal` | all restart, and time passes for all until everything submitted is decided or given up |
 //! | `expect r0 decided a b` | it has decided these and nothing else, besides no-ops; `expect r0 decided nothing` |
 //! | `expect r0 decided a at 0.3` | and there; `noop at 0.3`; `nothing at 0.3` |
-//! | `expect r0 is leader` | as it says of itself |
+//! | `expect r0 is leader` | by its own inspection |
 //! | `expect r0 noted elected` | it has passed this transition since it was started first; `never noted` |
 //! | `expect r0 refused a` | it has given it up |
-//! | `expect r0 granted` | it has been given a frontier for its last read; `expect r0 granted nothing` |
+//! | `expect r0 granted` | it has been given a read index for its last read; `expect r0 granted nothing` |
 //! | `expect r0 > r1 Vote` | such a message is on its way; `expect no r0 > r1 Vote` |
-//! | `expect a before b` | every replica that has decided both executes them in this order |
+//! | `expect a before b` | every replica that has decided both applies them in this order |
 
 mod parse;
 mod play;

@@ -1,4 +1,4 @@
-//! The words of a scenario.
+//! Parses the steps of a scenario.
 
 use concur_core::{Instance, LaneId, ReplicaId, ReplicaSet};
 use std::time::Duration;
@@ -12,9 +12,9 @@ pub enum Step {
     MessageBytes(usize),
     /// How many vote.
     Replicas(usize),
-    /// A batch is submitted; without keys it interferes with everything.
+    /// A batch is submitted; without keys it conflicts with everything.
     Submit(ReplicaId, String, Vec<String>),
-    /// A seal is submitted.
+    /// A reconfiguration entry is submitted.
     Seal(ReplicaId, String),
     /// Messages on these links arrive.
     Deliver(Links),
@@ -30,21 +30,21 @@ pub enum Step {
     Wake(ReplicaId),
     /// Time passes for these, who talk within each group.
     Run(Vec<Who>, Duration),
-    /// What is persisted is not durable.
+    /// The replica's disk stops making records durable.
     Hold(ReplicaId),
-    /// It becomes so.
+    /// The disk makes them durable.
     Sync(ReplicaId),
     /// A process ends.
     Crash(ReplicaId),
     /// It starts again.
     Restart(ReplicaId),
-    /// A hint.
+    /// A replica hears that another is up or down.
     Hint(ReplicaId, ReplicaId, bool),
-    /// Execution waits.
+    /// A replica cannot apply further without this instance.
     Want(ReplicaId, Instance),
     /// A read waits.
     Read(ReplicaId),
-    /// Everything is mended.
+    /// Everything is healed.
     Heal,
     /// Something must hold.
     Expect(Claim),
@@ -79,7 +79,7 @@ pub enum Claim {
     Decided(Who, Vec<String>),
     /// Each of these has decided this at an instance: a name, `noop` or `nothing`.
     DecidedAt(Who, String, Instance),
-    /// What each says of itself.
+    /// Each reports this role.
     Is(Who, String),
     /// Each has passed a transition, or never.
     Noted(Who, String, bool),
@@ -89,7 +89,7 @@ pub enum Claim {
     Granted(Who, bool),
     /// Such messages are on their way, or none.
     OnTheWay(Links, bool),
-    /// The first is executed before the second wherever both are decided.
+    /// The first is applied before the second wherever both are decided.
     Before(String, String),
 }
 
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_are_read_as_they_are_meant() {
+    fn steps_parse() {
         let r = ReplicaId;
         assert_eq!(step("r1 submits a of k1 k2"), Ok(Step::Submit(r(1), "a".into(), vec!["k1".into(), "k2".into()])));
         let to = Who::These([r(1), r(2)].into_iter().collect());

@@ -1,4 +1,4 @@
-//! A scenario as it is played: the real votes, links that hold what is sent, and disks that hold what is persisted.
+//! Plays a scenario with the real protocol cores, links that hold what is sent, and disks that hold what is persisted.
 
 use super::parse::{Claim, Links, Step, Who};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ const ELECTION: Duration = Duration::from_millis(400);
 const HEARTBEAT: Duration = Duration::from_millis(100);
 /// How long healing may take.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often who is to lead wakes.
+/// How often `elect` wakes its candidate at most.
 const ELECTIONS_MAX: usize = 60;
 /// A conversation that does not end by then never does.
 const MESSAGES_MAX: usize = 100_000;
@@ -23,7 +23,7 @@ const MESSAGES_MAX: usize = 100_000;
 /// From whom, and to whom.
 type Link = (ReplicaId, ReplicaId);
 
-/// Everybody, and everything on its way.
+/// All replicas, and all messages in flight.
 pub(super) struct Stage {
     strategy: Strategy,
     now: Time,
@@ -35,7 +35,7 @@ pub(super) struct Stage {
     decided: BTreeMap<Instance, (Value, Bytes)>,
 }
 
-/// One replica's vote, its disk, and what it has said.
+/// One replica's core, its disk, and what it has said.
 struct Actor {
     id: ReplicaId,
     config: Arc<Config>,
@@ -166,7 +166,7 @@ impl Stage {
         self.perform(who, effects)
     }
 
-    /// Does what a vote asks for. What it persists is durable at once unless its disk is held.
+    /// Does what a core asks for. What it persists is durable at once unless its disk is held.
     fn perform(&mut self, who: ReplicaId, effects: Vec<AnyEffect>) -> Result<(), String> {
         let voters = ReplicaSet::first(self.actors.len());
         for effect in effects {
@@ -208,7 +208,7 @@ impl Stage {
         self.release(who)
     }
 
-    /// Sends what is durable enough. What it says to itself it hears at once.
+    /// Sends the messages whose records are durable. A replica receives its own messages at once.
     fn release(&mut self, who: ReplicaId) -> Result<(), String> {
         let mut leaving = VecDeque::from(self.actor(who)?.disk.leaving());
         while let Some((to, message)) = leaving.pop_front() {
@@ -372,7 +372,7 @@ impl Stage {
             if self.actors.iter().all(settled) {
                 return Ok(());
             }
-            // What execution waits for is asked for.
+            // Asks for the instances that block applying.
             for id in all.iter() {
                 let lacks = |instance: &&Instance| !self.actors[usize::from(id.0)].decided.contains_key(instance);
                 let Some(&instance) = instances.iter().find(lacks) else { continue };
@@ -447,7 +447,7 @@ impl Actor {
         self.decided.values().map(|(value, _)| value).filter(|value| !value.is_noop())
     }
 
-    /// What is decided here in the order of its execution, as far as that can go.
+    /// The values decided here in the order in which they would be applied, as far as that is possible.
     fn order(&self, ordering: Ordering) -> Vec<Value> {
         let mut sequencer = Sequencer::new(ordering, &start());
         for (&instance, (value, dependencies)) in &self.decided {
@@ -457,12 +457,12 @@ impl Actor {
     }
 }
 
-/// Nothing is executed.
+/// Nothing is applied.
 fn start() -> Mark<Bytes> {
     Mark::start(Epoch(0))
 }
 
-/// A message is named by the first word of what it says of itself.
+/// A message's kind is the first word of its description.
 fn is_of_kind(said: &str, kind: &str) -> bool {
     said.strip_prefix(kind).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '(', '{']))
 }

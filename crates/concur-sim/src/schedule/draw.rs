@@ -1,4 +1,4 @@
-//! How a schedule is drawn from its seed. What came later is drawn apart, so that what was there before is drawn as it was.
+//! Draws a schedule from its seed. Optional features have generators of their own, so that adding one does not shift the other draws.
 
 use crate::fault::{Episode, Fault, is_aimed};
 use crate::plan::Plan;
@@ -21,7 +21,7 @@ impl Schedule {
         let mut tuning = Tuning::draw(&mut rng, wide);
         let keys = rng.between(1, 8) as u8;
         let healed = tuning.election * rng.between(5, 9) as u32 + Duration::from_millis(500);
-        // What concerns epochs is drawn apart: without it, a seed is what it would be if there were no such thing.
+        // Faults of epochs have a generator of their own: with them disabled, a seed draws the same run as if they did not exist.
         let (of_epochs, others): (Vec<Fault>, Vec<Fault>) = options.faults.iter().partition(|fault| fault.is_of_epochs());
         let (later, others): (Vec<Fault>, Vec<Fault>) = others.into_iter().partition(|fault| fault.is_apart());
         let mut apart = Rng::new(seed ^ 0x5eed_e70c_0000);
@@ -117,7 +117,7 @@ impl Network {
 }
 
 impl Network {
-    /// The ways to and from machines that stand by.
+    /// Draws the links to and from spare machines.
     fn extend(&mut self, rng: &mut Rng, machines: usize, wide: bool) {
         let before = self.one_way.len();
         self.one_way.iter_mut().for_each(|row| row.resize(machines, Duration::ZERO));
@@ -131,8 +131,8 @@ impl Network {
 }
 
 impl Tuning {
-    /// What matters only where members come and go. A voter that is silent is given up only where no disk is lost: the group must
-    /// not be left with too few that hold what was decided.
+    /// What matters only where members come and go. An absent voter is made an observer only where no disk is lost: the group must not be
+    /// left with too few that hold what was decided.
     fn draw_for_epochs(&mut self, rng: &mut Rng, episodes: &[Episode]) {
         self.feed_bytes_max = [512, 4_096, 65_536, 1 << 20][rng.below(4) as usize];
         self.close_instances_max = [16, 256, 1_024][rng.below(3) as usize];
@@ -177,7 +177,7 @@ impl Tuning {
             heartbeat: election / [3, 3, 4, 6][rng.below(4) as usize],
             election,
             window_max: [4, 16, 64, 256][rng.below(4) as usize],
-            // The least takes one command that is not long, and nothing beside.
+            // The smallest size fits one short command and nothing else.
             message_bytes_max: [192, 4_096, 8_192, 65_536][rng.below(4) as usize],
             retained_bytes_max: [0, 512, 4_096, 65_536][rng.below(4) as usize],
             batches_in_flight_max: [1, 1, 2, 8][rng.below(4) as usize],
@@ -201,7 +201,7 @@ impl Tuning {
     }
 }
 
-/// Sizes of quorums that need not be the protocol's, in a part of the runs: those that meet where they must.
+/// Draws custom quorum sizes for some runs; the quorums intersect where they must.
 fn draw_sizes(rng: &mut Rng, strategy: &Strategy, replicas: usize) -> Option<(u64, u64, u64)> {
     if !takes_sizes(strategy) || !rng.chance(200_000) {
         return None;
@@ -210,7 +210,7 @@ fn draw_sizes(rng: &mut Rng, strategy: &Strategy, replicas: usize) -> Option<(u6
     let all = replicas as u64;
     let prepare_min = if strategy.prepares_meet { all / 2 + 1 } else { 1 };
     let prepare = rng.between(prepare_min, all);
-    // Whoever recovers must see enough of those that voted in a fast round to tell what it may have chosen.
+    // A recovering replica must see enough of those that voted in a fast round to tell what it may have chosen.
     let optimistic = strategy.traits.family == Family::Optimistic;
     let accept_min = if optimistic { own.size(Phase::Accept) as u64 } else { 1 };
     let accept = rng.between(accept_min.max(all + 1 - prepare), all);
@@ -230,7 +230,7 @@ fn draw_clients(
     let count = rng.between(least, most);
     let each = all.div_ceil(count) + rng.below(8);
     let writes = rng.between(30, 80);
-    // Where most values are long, what a replica lacks does not fit into one message; but state should into a few dozen.
+    // Where most values are long, what a replica lacks does not fit into one message; but a snapshot should fit into a few dozen.
     let long = match tuning {
         Tuning { message_bytes_max: ..4_096, .. } => 0,
         Tuning { transfer_bytes_max: 4_096.., .. } if rng.chance(250_000) => 700_000,
@@ -270,7 +270,7 @@ fn draw_episodes(rng: &mut Rng, faults: &[Fault], replicas: usize, healed: Durat
     let mut left = faults.to_vec();
     let kinds = rng.between(3, 6).min(left.len() as u64);
     let mut kinds: Vec<Fault> = (0..kinds).map(|_| left.swap_remove(rng.below(left.len() as u64) as usize)).collect();
-    // The chase brings about what is rarest: in a good part of the runs it comes on top.
+    // The chase causes the rarest situations, so many runs get it in addition.
     let chase = left.contains(&Fault::Chase) && rng.chance(300_000);
     kinds.extend(chase.then_some(Fault::Chase));
     let mut episodes = Vec::new();
@@ -284,13 +284,13 @@ fn draw_episodes(rng: &mut Rng, faults: &[Fault], replicas: usize, healed: Durat
     episodes
 }
 
-/// Disks that are lost, or put back as they were.
+/// Disks that are lost, or replaced by an old copy.
 fn draw_losses(rng: &mut Rng, episodes: &mut Vec<Episode>, faults: &[Fault], replicas: usize, healed: Duration) {
     for (fault, odds) in [(Fault::LostDisk, 200_000), (Fault::OldCopy, 120_000)] {
         if faults.contains(&fault) && rng.chance(odds) {
             for _ in 0..rng.between(1, 2) {
                 let mut episode = draw_episode(rng, fault, replicas, healed);
-                // One that is aimed takes its time, before and after.
+                // A loss that is aimed at the worst moment needs time before and after.
                 if fault == Fault::LostDisk && is_aimed(&episode) {
                     episode.lasts = (healed / 2).min(healed - episode.start);
                 }
@@ -301,7 +301,7 @@ fn draw_losses(rng: &mut Rng, episodes: &mut Vec<Episode>, faults: &[Fault], rep
     episodes.sort_by_key(|episode| episode.start);
 }
 
-/// What is rare, at most one of each kind in a run, so many times in a million.
+/// Draws rare faults, at most one of each kind in a run, with `odds` in a million.
 fn draw_apart(rng: &mut Rng, episodes: &mut Vec<Episode>, (faults, odds): (&[Fault], u32), replicas: usize, healed: Duration) {
     for &fault in faults {
         if rng.chance(odds) {
@@ -311,7 +311,7 @@ fn draw_apart(rng: &mut Rng, episodes: &mut Vec<Episode>, (faults, odds): (&[Fau
     episodes.sort_by_key(|episode| episode.start);
 }
 
-/// One leader after the other takes its time: a chase goes on for longer than all else.
+/// Striking one leader after another takes time, so a chase outlasts all other episodes.
 fn prolong_chase(episodes: &mut [Episode], healed: Duration) -> Duration {
     let Some(chase) = episodes.iter_mut().find(|episode| episode.fault == Fault::Chase) else { return healed };
     chase.lasts = healed * 3 - chase.start;

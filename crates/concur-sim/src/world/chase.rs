@@ -1,4 +1,4 @@
-//! The chase: who is struck next, as the faults of that name have it.
+//! The state of the `chase` fault, which decides which node it strikes next.
 
 use concur_core::{Epoch, Time};
 use std::collections::BTreeMap;
@@ -10,11 +10,11 @@ pub(crate) struct Chase {
     pub(crate) episodes: u32,
     /// The highest ballot of each group whose leader is struck, or about to be.
     pub(crate) ballots: BTreeMap<usize, (Epoch, u64)>,
-    /// How many nodes were struck at something delicate, chase or not.
+    /// How many nodes were struck while changing epoch or transferring state, chase or not.
     pub(crate) blows: u32,
     /// How often each transition was passed.
     pub(crate) passed: BTreeMap<&'static str, u64>,
-    /// How often any.
+    /// The sum over all transitions.
     pub(crate) passed_all: u64,
     /// Who is struck when so many more of its syncs have returned, and how.
     pub(crate) aim: Option<(usize, u64, Strike)>,
@@ -22,9 +22,9 @@ pub(crate) struct Chase {
     pub(crate) patient: bool,
     /// Who lost power and is to be struck again.
     pub(crate) prey: Option<usize>,
-    /// Nobody but a new leader, or whoever is to be struck again, is struck before.
+    /// Until then it strikes only a new leader, or the node that is due for a second strike.
     pub(crate) quiet_until: Time,
-    /// Whom it keeps cut off, and the how manieth strike that was.
+    /// The node that it keeps cut off, and the number of that strike.
     pub(crate) isolated: Option<(usize, u64)>,
     pub(crate) strikes: u64,
 }

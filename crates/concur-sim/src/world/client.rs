@@ -29,9 +29,9 @@ pub(crate) struct Sent {
 pub(crate) struct Event {
     pub(crate) id: OpId,
     pub(crate) operation: Operation,
-    /// How fresh it has to be.
+    /// Its read level.
     pub(crate) level: Freshness,
-    /// Who handed on before it what it had seen, and after how many of its operations.
+    /// The client that passed on its token before this operation, and how many operations that client had done.
     pub(crate) handed: Option<(usize, usize)>,
     /// Whether the client waited for the answer before it went on.
     pub(crate) awaited: bool,
@@ -44,7 +44,6 @@ pub(crate) struct Event {
     pub(crate) query: Bytes,
 }
 
-/// A client.
 #[derive(Debug)]
 pub(crate) struct Client {
     /// Its number among those of all groups.
@@ -85,7 +84,7 @@ pub(crate) struct Doing {
     pub(crate) failures: u32,
     pub(crate) node: ReplicaId,
     pub(crate) opening: Option<SessionId>,
-    /// An attempt may have been executed, and nobody knows.
+    /// An attempt may have been applied, and nobody knows.
     pub(crate) doubtful: bool,
     pub(crate) query: Bytes,
 }
@@ -119,7 +118,7 @@ impl Client {
         }
     }
 
-    /// How fresh an operation has to be.
+    /// The read level of an operation.
     pub(crate) fn level_of(&self, operation: &Operation) -> Freshness {
         match operation.act {
             Act::Peek => self.freshness,

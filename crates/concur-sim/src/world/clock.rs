@@ -26,7 +26,7 @@ impl Clock {
         Time(self.world.0 + rates * 1_000_000 + (rest * 1_000_000).div_ceil(self.rate()))
     }
 
-    /// How far it gets in a million.
+    /// How many ticks it advances in a million ticks of the world.
     fn rate(&self) -> u64 {
         1_000_000_u64.saturating_add_signed(self.drift_per_million)
     }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_shows_a_time_when_it_says_that_it_will() {
+    fn when_is_the_inverse_of_read() {
         for drift in [-90_000, -1, 0, 7, 100_000] {
             let mut clock = Clock::default();
             clock.drift(Time(1_000), drift);

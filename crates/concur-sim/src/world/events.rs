@@ -1,4 +1,4 @@
-//! What is going to happen, and when.
+//! The events of a run, and their queue.
 
 use crate::world::chase::Strike;
 use crate::world::client::Sent;
@@ -10,12 +10,12 @@ use concur_replica::{Refused, Reply};
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// What is going to happen, in the order of time; at one time, in the order in which it was put here.
+/// Scheduled events in order of time, with ties in insertion order.
 #[derive(Debug)]
 pub(crate) struct Queue<T = Thing> {
     entries: BinaryHeap<Entry>,
     order: u64,
-    /// The things by the entries' numbers, and numbers that are free.
+    /// The events by the entries' numbers, and numbers that are free.
     things: Vec<Option<T>>,
     free: Vec<u32>,
 }
@@ -57,7 +57,7 @@ struct Entry {
     thing: u32,
 }
 
-/// Something that happens.
+/// A scheduled event.
 #[derive(Debug, Clone)]
 pub(crate) enum Thing {
     /// A message arrives.
@@ -80,19 +80,19 @@ pub(crate) enum Thing {
     Reply { group: usize, to: Asker, attempt: u32, result: Result<Reply, Refused>, applied: Frontier },
     /// A client gave up waiting.
     Timeout { group: usize, client: usize, attempt: u32 },
-    /// The operator did.
+    /// The operator gave up waiting.
     Lapse { group: usize, slot: usize, attempt: u32 },
     /// The operator turns to a wish.
     Wish { group: usize, slot: usize },
     /// The operator of a group looks after its members.
     Care { group: usize },
-    /// A machine that came in is started for the group for the first time.
+    /// A machine that was added is started for the group for the first time.
     Enlist { group: usize, node: usize, id: ReplicaId },
     /// A machine that was removed is stopped for good.
     Retire { group: usize, node: usize, id: ReplicaId },
-    /// A machine whose disk is lost begins another life.
+    /// A machine whose disk is lost begins another incarnation.
     Reborn { node: usize },
-    /// A node that was seen at something delicate loses power, if it still runs.
+    /// A node that was seen changing epoch or transferring state loses power, if it still runs.
     Blow { node: usize, boot: u64 },
     /// A client goes on.
     Act { group: usize, client: usize },
@@ -110,11 +110,11 @@ pub(crate) enum Thing {
     Restart { node: usize },
     /// A process that was asked to stop ends.
     Exit { node: usize, boot: u64 },
-    /// A connection tells something of a peer.
+    /// A connection reports a peer's health.
     Hint { node: usize, about: usize, health: Health },
     /// Everything is healed.
     Heal,
-    /// The world looks around.
+    /// The periodic checks run.
     Look,
 }
 

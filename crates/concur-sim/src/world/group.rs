@@ -1,4 +1,4 @@
-//! One group: what was drawn for it, who is in it, who asks it for what, and what is known of all that it did.
+//! One group: its part of the schedule, its membership, its clients, and the record of what it did.
 
 use crate::checkers::ledger::Ledger;
 use crate::schedule;

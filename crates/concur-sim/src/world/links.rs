@@ -65,7 +65,7 @@ impl Links {
         }
     }
 
-    /// An episode that cuts links begins or ends. `places` says where each machine stands among those that are in.
+    /// An episode that cuts links begins or ends. `places` says where each machine stands among the members.
     pub(crate) fn cut(&mut self, episode: &Episode, places: &[usize], on: bool) {
         for from in 0..self.size {
             for to in 0..self.size {

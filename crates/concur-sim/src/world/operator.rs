@@ -1,9 +1,9 @@
-//! What the operator of the group is at.
+//! The state of a group's operator.
 
 use concur_core::{Epoch, Time};
 use std::collections::BTreeMap;
 
-/// What the operator is at.
+/// An operator's requests and their progress.
 #[derive(Debug)]
 pub(crate) struct Operator {
     /// One for each wish, then one for each machine.
@@ -23,7 +23,7 @@ pub(crate) struct Slot {
     /// It waits for an answer.
     pub(crate) busy: bool,
     pub(crate) over: bool,
-    /// The machine that it wants in.
+    /// The machine that it adds.
     pub(crate) newcomer: Option<usize>,
     pub(crate) kept: bool,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Slot {
 pub(crate) struct Doubt {
     /// An address that nothing else would bring in.
     pub(crate) address: Option<String>,
-    /// The last epoch when a replica had it before it; `None` while it is on its way.
+    /// The latest epoch when the request reached a replica; `None` while it is in flight.
     pub(crate) taken: Option<Epoch>,
 }
 

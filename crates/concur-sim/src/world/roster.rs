@@ -1,8 +1,8 @@
-//! Who is in, as all configurations that anybody was seen to have say it: which machine a number belongs to, which configuration is
-//! the newest, and that each epoch has one configuration everywhere, the one that the seal before it carried.
+//! The membership according to all configurations seen at any replica: which machine a number belongs to, and which configuration is the
+//! newest. The roster checks that each epoch has the same configuration everywhere, the one that the preceding reconfiguration entry
+//! carried.
 //!
-//! Numbers are not given twice in a run, so that a number belongs to one machine for ever; a machine that leaves and comes in again
-//! has another.
+//! Numbers are not given twice in a run, so that a number belongs to one machine for ever; a machine that leaves and rejoins gets another.
 
 use crate::checkers::ledger::{Ledger, Violation};
 use crate::schedule::{Group, Schedule};
@@ -32,13 +32,13 @@ fn machine_named(name: &str) -> Option<usize> {
     name.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// The life of a machine's disk in which it begins.
+/// The first incarnation of a machine's disk.
 pub(crate) fn first_life(machine: usize) -> u64 {
     machine as u64 + 1
 }
 
 impl Roster {
-    /// The first machines begin the group; its first configuration names the lives of their disks, or none.
+    /// The first machines begin the group; its first configuration names the incarnations of their disks, or none.
     pub(crate) fn new(schedule: &Schedule, drawn: &Group) -> Self {
         let Group { strategy, named, sizes, .. } = *drawn;
         let replicas = schedule.replicas;
@@ -58,12 +58,12 @@ impl Roster {
         Self { configurations, machines, refused: BTreeSet::new(), strategy }
     }
 
-    /// Of the last epoch that anybody came to.
+    /// The configuration of the latest epoch that any replica has reached.
     pub(crate) fn newest(&self) -> &Arc<Configuration> {
         self.configurations.last_key_value().expect("there is the first").1
     }
 
-    /// Of an epoch.
+    /// The configuration of an epoch.
     pub(crate) fn of(&self, epoch: Epoch) -> Option<&Arc<Configuration>> {
         self.configurations.get(&epoch)
     }
@@ -73,7 +73,7 @@ impl Roster {
         self.configurations.values().rev()
     }
 
-    /// The newest that names somebody.
+    /// The newest configuration that names this member.
     pub(crate) fn newest_with(&self, id: ReplicaId) -> Option<&Arc<Configuration>> {
         self.configurations.values().rev().find(|configuration| configuration.member(id).is_some())
     }
@@ -94,13 +94,13 @@ impl Roster {
         self.of(epoch).map_or(self.strategy, |configuration| self.strategy(&configuration.strategy))
     }
 
-    /// Whether some of the voters are enough for whatever a configuration decides.
+    /// Whether these voters are a quorum for both the prepare and the accept phase.
     pub(crate) fn is_quorum(&self, configuration: &Configuration, some: ReplicaSet) -> bool {
         let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
         quorums.is_quorum(Phase::Prepare, some) && quorums.is_quorum(Phase::Accept, some)
     }
 
-    /// Whether some of the voters are enough for any of it: to read or begin, or to decide what was begun.
+    /// Whether these voters are a quorum for at least one phase: to read or begin, or to decide what was begun.
     pub(crate) fn is_part_quorum(&self, configuration: &Configuration, some: ReplicaSet) -> bool {
         let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
         quorums.is_quorum(Phase::Prepare, some) || quorums.is_quorum(Phase::Accept, some)
@@ -120,7 +120,7 @@ impl Roster {
         })
     }
 
-    /// Somebody has a configuration. Answers with the one before it if nobody had it so far.
+    /// Records a replica's configuration. If no replica had it before, returns the preceding one.
     pub(crate) fn learn(&mut self, ledger: &Ledger, configuration: &Arc<Configuration>) -> Result<Option<Arc<Configuration>>, Violation> {
         let epoch = configuration.epoch;
         if let Some(known) = self.configurations.get(&epoch) {

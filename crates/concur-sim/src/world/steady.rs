@@ -8,9 +8,9 @@ pub(crate) struct Steady {
     pub(crate) leader: ReplicaId,
     pub(crate) epoch: Epoch,
     pub(crate) ballot: u64,
-    /// It, and those that it reached and that reached it ever since.
+    /// The leader, and the nodes that have been connected to it both ways ever since.
     pub(crate) reached: ReplicaSet,
-    /// In how many looks.
+    /// For how many checks this has held.
     pub(crate) looks: u32,
     /// How often each node was started.
     pub(crate) boots: Vec<u64>,

@@ -1,11 +1,11 @@
-//! Whom an episode strikes.
+//! The nodes that an episode strikes.
 
 use crate::fault::Episode;
 
-/// An episode as it strikes: whom, of those who are in when it begins.
+/// An episode, resolved against the membership at its start.
 #[derive(Debug, Clone)]
 pub(crate) struct Struck {
     pub(crate) episode: Episode,
-    /// Where each machine stands among those that are in; one that is not stands where another does.
+    /// Each machine's place among the members; a non-member shares another's place.
     pub(crate) places: Vec<usize>,
 }

@@ -1,13 +1,13 @@
-//! The trace of a run, as a space-time picture in text: one line a happening, one column a replica.
+//! The trace of a run, as a space-time picture in text: a line for each event, a column for each replica.
 
 use concur_core::{Happening, ReplicaId, TraceEvent};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 
-/// How many happenings are kept; older ones are dropped.
+/// How many events are kept; older ones are dropped.
 const KEPT: usize = 4_000;
 
-/// What happened last.
+/// The last events of a run.
 #[derive(Debug, Clone, Default)]
 pub struct Trace {
     events: VecDeque<TraceEvent>,
@@ -26,8 +26,8 @@ impl Trace {
         self.events.iter()
     }
 
-    /// The last happenings that matter, as a picture. A message that says what the one before it on its link had said already (an
-    /// idle heartbeat, its answer, a repetition) is left out.
+    /// The last events that matter, as a picture. A message that says what the one before it on its link had said already (an idle
+    /// heartbeat, its answer, a repetition) is left out.
     pub fn picture(&self, replicas: usize, lines_max: usize) -> String {
         let mut said: BTreeMap<(ReplicaId, ReplicaId, &str), &str> = BTreeMap::new();
         let mut lines: Vec<String> = Vec::new();

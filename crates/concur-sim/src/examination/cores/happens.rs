@@ -1,4 +1,4 @@
-//! What happens in the small world: messages come, records become durable, timers are due, and what a core asks for is done.
+//! The events of the small world: messages arrive, records become durable, timers fire, and the world performs the cores' effects.
 
 use super::{Cores, ELECTION, SOON, Thing, typed};
 use concur_core::{
@@ -69,7 +69,7 @@ impl<P: Protocol> Cores<P> {
         self.perform(node);
     }
 
-    /// Does what a core asked for, and what it asks for as it hears what execution waits for.
+    /// Performs a core's effects, including those that follow when it hears which instances block applying.
     pub(super) fn perform(&mut self, node: usize) {
         while let Some((_, cx)) = &mut self.nodes[node].running {
             let effects = cx.take_effects();
@@ -113,7 +113,7 @@ impl<P: Protocol> Cores<P> {
                 self.after(SOON, Thing::Submit { node: usize::from(to.0) % self.setup.replicas, id });
             }
             Effect::Fetch { from, .. } => self.after(SOON, Thing::State { from: usize::from(from.0), to: node }),
-            // What is refused otherwise is tried again in a while.
+            // Anything else that was refused is retried later.
             Effect::Refuse { .. } | Effect::RefuseRead { .. } | Effect::Note { .. } => {}
         }
     }
@@ -190,7 +190,7 @@ impl<P: Protocol> Cores<P> {
         }
     }
 
-    /// The engine holds what is executed; what everybody holds who has to, or this replica alone, may be forgotten.
+    /// The engine stores the applied state. The core may then truncate what this replica holds, or what all hold where that is required.
     fn store(&mut self, node: usize) {
         let it = &mut self.nodes[node];
         it.stored = it.sequencer.mark();
@@ -207,7 +207,7 @@ impl<P: Protocol> Cores<P> {
         self.input(node, Input::Floor(floor));
     }
 
-    /// A replica's state goes to one that asked for it.
+    /// Sends a replica's snapshot to one that asked for it.
     fn transfer(&mut self, from: usize, to: usize) -> Option<usize> {
         if from >= self.nodes.len() || self.nodes[from].running.is_none() || self.nodes[to].running.is_none() {
             return None;
@@ -225,7 +225,7 @@ impl<P: Protocol> Cores<P> {
         Some(to)
     }
 
-    /// What a core says of itself makes sense.
+    /// Checks that a core's inspection is consistent.
     fn look(&mut self, node: usize) {
         let Some(it) = self.inspect(node) else { return };
         let me = ReplicaId(node as u8);
