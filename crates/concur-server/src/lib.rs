@@ -12,8 +12,8 @@
 //! `serve` there is only the lower half, for members of one program: no HTTP, TLS, gRPC, tokens or metrics.
 //!
 //! [`serve`] speaks HTTP/1 and HTTP/2 on one port, and [`etcd::front`] sends each request to the service that its path names. A front end
-//! turns the request into a command or a query and gives it to a [`handle`]. The [`node`] passes it to the replica and brings the answer back.
-//! [`auth`] finds out who asks, [`watch`] sends the store's changes to watchers, and [`metrics`] counts.
+//! turns the request into a command or a query and gives it to a [`handle`]. The [`node`] passes it to the replica and brings the answer
+//! back. [`auth`] identifies the user, [`watch`] sends the store's changes to watchers, and [`metrics`] counts.
 //!
 //! Only this crate and the client know sockets and tokio.
 

@@ -1,10 +1,10 @@
-//! What is done to files while no node runs on them: a snapshot is looked through, data directories are made from snapshots, and a
-//! node that lost its quorum for good is made the whole of its groups.
+//! Operations on files while no node runs on them: inspecting a snapshot, restoring data directories from snapshots, and making a node that
+//! lost its quorum for good the only member of its groups.
 //!
-//! A snapshot is one of Concur's own or etcd's file: what it is, its first bytes tell. All three put a state at the start of an epoch far above the one in which it was made: what anybody who was left behind says is of an
-//! earlier one.
+//! A snapshot is in Concur's format or in etcd's; its first bytes say which. Restoring either, and going on alone, put a state at the start
+//! of an epoch far above the one in which it was made, so messages of members that were left behind belong to an earlier epoch.
 //!
-//! Not here: anything that is decided. Whoever does this answers for what is lost.
+//! Not here: consensus. The operator is responsible for what is lost.
 
 mod alone;
 mod etcd;
@@ -29,7 +29,7 @@ use std::path::PathBuf;
 const FORCED_EPOCHS: u64 = 1000;
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Why it was not done. Each says what to do.
+/// Why an offline operation failed. Each says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     /// The node's files cannot be used.
@@ -51,13 +51,13 @@ pub enum OfflineError {
         /// Why.
         error: FileError,
     },
-    /// Only a file of etcd's is gone on from at another revision.
+    /// The revision can be raised only for a file of etcd's.
     #[error("{} is a snapshot of Concur's own, and its revision is not raised: leave --bump-revision out", path.display())]
     NotRaised {
         /// The file.
         path: PathBuf,
     },
-    /// There is something where a directory is to be made.
+    /// The directory to create exists and is not empty.
     #[error(
         "{} is there already and is not empty. A node that votes with data of two histories would break its promises: name a directory that \
          does not exist, or move this one away",
@@ -77,18 +77,18 @@ pub enum OfflineError {
         path: PathBuf,
         /// The group.
         group: u64,
-        /// Those that there are.
+        /// The system's namespaces.
         namespaces: String,
     },
     /// Two snapshots of one namespace.
     #[error("{} and {} are of one namespace; name the one that is to count", first.display(), second.display())]
     Twice {
-        /// One.
+        /// The first file.
         first: PathBuf,
-        /// The other.
+        /// The second file.
         second: PathBuf,
     },
-    /// The namespace was ordered otherwise.
+    /// The snapshot's ordering differs from the namespace's.
     #[error(
         "{}: the store was ordered {found} and `{namespace}` is described as ordered {wanted}, whose revisions mean other things. Describe it \
          with `order = \"{found}\"` and a strategy that has it",
@@ -104,7 +104,7 @@ pub enum OfflineError {
         /// How it is to be.
         wanted: &'static str,
     },
-    /// A directory whose node never came so far.
+    /// A directory that holds no state to go on from.
     #[error("{} holds no executed state: there is nothing to go on from", path.display())]
     Nothing {
         /// The directory.

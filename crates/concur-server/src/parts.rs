@@ -1,7 +1,7 @@
-//! A large answer as a stream of parts, made on a thread of its own as fast as they are taken.
+//! A large answer as a stream of parts, made on a thread of its own as fast as the client takes them.
 //!
-//! Whoever makes it writes bytes; when a part is full it waits until the connection has room. Who takes no part for long is given up,
-//! so that nobody holds for ever what the answer is made from.
+//! The producer writes bytes; when a part is full, it waits until the connection has room. It gives up on a client that takes no part for a
+//! long time, so that no client holds the answer's source for ever.
 
 use bytes::Bytes;
 use std::io::{Error, ErrorKind, Write};
@@ -15,15 +15,15 @@ use tonic::Status;
 pub(crate) const PART_BYTES: usize = 256 << 10;
 /// Parts that wait for the connection.
 const PARTS_MAX: usize = 2;
-/// Who takes no part for so long is given up.
+/// How long the producer waits for the client to take a part.
 const TAKEN_WITHIN: Duration = Duration::from_secs(30);
 
 /// Why an answer ended early.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// Nobody takes it any more.
+    /// The client stopped reading.
     Left,
-    /// Something failed, in words for whoever asked.
+    /// Something failed, with a message for the client.
     Because(String),
 }
 
@@ -33,7 +33,7 @@ impl From<Error> for Failed {
     }
 }
 
-/// What is written to.
+/// The writer that the producer fills.
 pub(crate) struct Parts<T> {
     parts: mpsc::Sender<Result<T, Status>>,
     make: Box<dyn FnMut(Bytes) -> T + Send>,
@@ -41,7 +41,7 @@ pub(crate) struct Parts<T> {
     runtime: Handle,
 }
 
-/// Makes an answer: `make` a part of bytes, `work` the bytes. The permit is given back at the end.
+/// Streams an answer: `work` writes the bytes, and `make` turns them into parts. Releases the permit at the end.
 pub(crate) fn stream<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     make: impl FnMut(Bytes) -> T + Send + 'static,

@@ -49,7 +49,7 @@ fn is(result: Result<impl Sized, Status>, error: EtcdError) {
 }
 
 #[tokio::test]
-async fn every_refusal_of_auth_has_the_code_and_text_that_clients_compare() {
+async fn auth_errors_have_etcds_codes_and_texts() {
     let node = Node::start().await;
     let mut auth = AuthClient::new(node.channel().await);
     let user = |name: &str| pb::AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() };
@@ -124,7 +124,7 @@ async fn users_and_roles_are_shown_as_they_were_made() {
 }
 
 #[tokio::test]
-async fn a_token_ends_with_its_user_its_password_and_its_time() {
+async fn token_ends_on_user_deletion_password_change_and_expiry() {
     let node = guarded(AuthOptions::default()).await;
     let channel = node.channel().await;
     let (mut kv, mut auth) = (KvClient::new(channel.clone()), AuthClient::new(channel.clone()));
@@ -154,7 +154,7 @@ async fn a_token_ends_with_its_user_its_password_and_its_time() {
 }
 
 #[tokio::test]
-async fn a_jwt_is_good_until_users_or_roles_change() {
+async fn jwt_is_valid_until_users_or_roles_change() {
     let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/keys");
     let auth_token = format!("jwt,sign-method=ES256,pub-key={keys}/ec.pub.pem,priv-key={keys}/ec.pem,ttl=1h");
     let node = guarded(AuthOptions { auth_token, ..AuthOptions::default() }).await;
@@ -186,7 +186,7 @@ async fn a_certificate_names_the_user_of_a_request_without_a_token() {
     };
     node.etcd.range(from("reader", false)).await.expect("a range");
     is(node.etcd.range(from("writer", false)).await, errors::PERMISSION_DENIED);
-    // Whom the certificate does not name, or the store does not know, sees that the member is healthy, as `etcdctl endpoint health` looks.
+    // The check of `etcdctl endpoint health` passes even if the certificate has no name, or one that the store does not know.
     for name in ["", "stranger"] {
         is(node.etcd.range(from(name, false)).await, errors::PERMISSION_DENIED);
         let mut alarms = Request::new(pb::AlarmRequest::default());
@@ -201,7 +201,7 @@ async fn a_certificate_names_the_user_of_a_request_without_a_token() {
 }
 
 #[tokio::test]
-async fn leases_asked_for_before_one_that_is_denied_are_kept_alive() {
+async fn keep_alive_renews_the_leases_before_a_denied_one() {
     let node = guarded(AuthOptions::default()).await;
     let channel = node.channel().await;
     let (mut kv, mut lease) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));

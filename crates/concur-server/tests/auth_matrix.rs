@@ -1,6 +1,6 @@
-//! Every call of the API against everybody who may make it: the code that each sees, in one table.
+//! Every call of the API against every kind of user: the code that each sees, in one table.
 //!
-//! The calls are read from the protocol's own files: one that is in them and not in the table fails, and the other way round.
+//! The tests read the calls from the protocol's files, and fail if those and the table differ.
 
 mod common;
 
@@ -26,7 +26,7 @@ use pb::watch_request::RequestUnion;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-/// Who asks: with auth off; without a token; a user who may nothing; one who may read `k`; one who may write it; root.
+/// The callers: with auth off; without a token; a user without permissions; one who may read `k`; one who may write it; root.
 const COLUMNS: [&str; 6] = ["off", "nobody", "guest", "reader", "writer", "root"];
 
 /// `ok`; `empty`: user name is empty; `no`: permission denied; `other`: served by no one, whoever asks, or refused for another reason.
@@ -115,7 +115,7 @@ fn every_call_of_the_protocol_is_in_the_table() {
 }
 
 #[tokio::test]
-async fn everybody_sees_what_the_table_says() {
+async fn permissions_match_the_table() {
     let mut wrong = Vec::new();
     for column in 0..COLUMNS.len() {
         let node = start(column > 0).await;
@@ -124,7 +124,7 @@ async fn everybody_sees_what_the_table_says() {
             user => Some(authenticate(node.channel().await, user).await),
         };
         for (call, expected) in TABLE {
-            // What changes the users, or takes the key away, gets a node of its own.
+            // A call that changes the users or deletes the key gets a node of its own.
             let own = ["Auth/", "KV/Delete", "Lease/LeaseRevoke", "Maintenance/Alarm", "Lock/", "Election/"]
                 .iter()
                 .any(|start| call.starts_with(start));
@@ -142,13 +142,13 @@ async fn everybody_sees_what_the_table_says() {
                 None => "ok",
                 Some((Code::InvalidArgument, "etcdserver: user name is empty")) => "empty",
                 Some((Code::PermissionDenied, "etcdserver: permission denied")) => "no",
-                // Locks and elections are made by a client of etcd's, which forgets the code.
+                // etcd serves locks and elections through an internal client, which drops the code.
                 Some((Code::Unknown, "etcdserver: user name is empty")) if is_line(call) => "empty",
                 Some((Code::Unknown, "etcdserver: permission denied")) if is_line(call) => "no",
                 Some((Code::Unknown, "election: not leader")) => "other",
-                // Of the state on disk the node of these tests has none.
+                // The node of these tests has no state on disk.
                 Some((Code::Unavailable, _)) if *call == "Maintenance/Snapshot" => "other",
-                // Of that node the members do not change either.
+                // Its membership does not change either.
                 Some((Code::Unimplemented | Code::FailedPrecondition, _)) => "other",
                 Some(_) => "neither",
             };

@@ -1,4 +1,4 @@
-//! Every refusal of etcd's table is provoked over the wire, with its code and text, or it is said why it cannot arise here.
+//! Provokes every error of etcd's table over the wire and checks its code and text, or says why it cannot arise here.
 
 mod common;
 
@@ -53,7 +53,6 @@ fn is_of_auth(error: &EtcdError) -> bool {
     ["user", "role", "auth", "permission", "password"].iter().any(|word| error.text.contains(word))
 }
 
-/// What was seen.
 #[derive(Default)]
 struct Seen(BTreeMap<&'static str, ()>);
 

@@ -63,7 +63,7 @@ async fn writes_take_the_next_revision_and_reads_see_them() {
 }
 
 #[tokio::test]
-async fn a_transaction_takes_the_branch_that_its_compares_say() {
+async fn txn_takes_the_branch_that_its_compares_choose() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let txn = pb::TxnRequest {
@@ -107,7 +107,7 @@ async fn a_transaction_has_as_many_operations_as_are_configured() {
 }
 
 #[tokio::test]
-async fn numbers_of_a_compare_that_mean_nothing_are_judged_as_etcd_judges_them() {
+async fn compare_treats_unknown_enum_values_as_etcd_does() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     kv.put(put("there", "1")).await.expect("a put");
@@ -123,7 +123,7 @@ async fn numbers_of_a_compare_that_mean_nothing_are_judged_as_etcd_judges_them()
 }
 
 #[tokio::test]
-async fn what_is_wrong_in_two_ways_is_refused_for_the_one_that_etcd_sees_first() {
+async fn request_with_two_errors_gets_the_one_that_etcd_finds_first() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let nothing = pb::RequestOp { request: None };
@@ -240,7 +240,7 @@ async fn a_streamed_range_is_the_range_in_chunks_at_one_revision() {
 }
 
 #[tokio::test]
-async fn without_a_leader_those_who_ask_for_one_are_refused() {
+async fn require_leader_calls_are_refused_without_a_leader() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut health = HealthClient::new(node.channel().await);
@@ -277,7 +277,7 @@ async fn calls_wait_while_a_node_starts() {
 }
 
 #[tokio::test]
-async fn keep_alives_that_need_a_leader_end_once_none_came_for_long() {
+async fn keep_alives_that_require_a_leader_end_without_one() {
     for (leaderless_ms, ends) in [(600_000, false), (1, true)] {
         let hub = HubLimits { leaderless_time_max: Duration::from_millis(leaderless_ms), ..HubLimits::default() };
         let node = Node::start_with(Setup { hub, ..Setup::default() }).await;
@@ -299,7 +299,7 @@ async fn keep_alives_that_need_a_leader_end_once_none_came_for_long() {
 }
 
 #[tokio::test]
-async fn members_status_alarms_and_hashes_are_told() {
+async fn members_status_alarms_and_hashes_are_reported() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut maintenance = MaintenanceClient::new(node.channel().await);
@@ -356,7 +356,7 @@ async fn a_full_store_refuses_what_takes_space_until_it_is_disarmed() {
     let revision = kv.range(range("k", "")).await.expect("a range").into_inner().header.expect("a header").revision;
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
     assert_eq!(seen(kv.put(put("k", "1")).await), full, "the alarm stands until it is disarmed");
-    // That of another member is another, and no alarm is none: nothing is told of, and nothing changes.
+    // Another member's alarm, or the type `NONE`, lists nothing and changes nothing.
     for other in [alarm(2, 5, 1), alarm(2, 0, 0), alarm(1, 0, 0), alarm(2, 0, 2)] {
         assert!(maintenance.alarm(other).await.expect("no alarm").into_inner().alarms.is_empty());
     }

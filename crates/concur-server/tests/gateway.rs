@@ -83,7 +83,7 @@ async fn lines(stream: &mut TcpStream, count: usize) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn streams_are_lines() {
+async fn streams_send_one_message_per_line() {
     let node = Node::start().await;
     let mut watching = TcpStream::connect(node.address).await.expect("a connection");
     let body = json!({ "create_request": { "key": "dw==" } }).to_string();
@@ -146,7 +146,7 @@ async fn open_streams_are_those_that_started_and_did_not_end() {
 }
 
 #[tokio::test]
-async fn browsers_are_told_who_may_read() {
+async fn cors_headers_name_the_allowed_origins() {
     let node = Node::start().await;
     let (status, head, _) = ask(&node, "OPTIONS", "/v3/kv/put", "Origin: http://page\r\n", "").await;
     assert!(status == 200 && head.contains("access-control-allow-origin: *"), "{head}");

@@ -1,4 +1,5 @@
-//! Every bound that a client can reach, reached: what is answered there, and that the server goes on. The page `docs/etcd.md` has the table.
+//! Reaches every limit that a client can reach, and checks the answer and that the server keeps serving. The page `docs/etcd.md` has the
+//! table.
 //!
 //! With `CONCUR_TEST_ETCD=PATH` a real etcd is asked where the bound is etcd's too.
 
@@ -48,7 +49,7 @@ async fn who_sends_no_headers_is_cut() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_cut_and_who_rests_between_requests_is_not() {
+async fn silent_connection_is_closed_and_idle_one_is_kept() {
     let serve = ServeLimits { header_time_max: Duration::from_millis(300), ..ServeLimits::default() };
     let node = Node::start_with(Setup { serve, ..Setup::default() }).await;
     let connect = || async { TcpStream::connect(node.address).await.expect("a connection") };
@@ -74,7 +75,7 @@ async fn who_says_nothing_is_cut_and_who_rests_between_requests_is_not() {
 }
 
 #[tokio::test]
-async fn who_pings_too_often_is_told_so() {
+async fn too_frequent_pings_are_refused() {
     let node = Node::start().await;
     let mut stream = TcpStream::connect(node.address).await.expect("a connection");
     let mut said = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
@@ -87,7 +88,7 @@ async fn who_pings_too_often_is_told_so() {
     assert!(heard.ends_with(b"too_many_pings"), "{heard:?}");
 }
 
-/// What is begun and not ended is held within a budget, and not for ever.
+/// The server holds unfinished requests within a budget, and not for ever.
 #[tokio::test]
 async fn requests_that_do_not_end_are_bounded() {
     let serve = ServeLimits { unread_bytes_max: 300 << 10, body_time_max: Duration::from_millis(500), ..ServeLimits::default() };
@@ -189,9 +190,9 @@ async fn a_message_of_a_stream_is_bounded() {
     assert!(watching.message().await.expect("an answer").expect("no end").created);
 }
 
-/// A length that no bytes follow: refused by the length, before anything is taken for it.
+/// The server refuses a length that no bytes follow before it allocates for it.
 #[tokio::test]
-async fn a_length_that_is_only_claimed_takes_nothing() {
+async fn claimed_length_allocates_nothing() {
     let side = Side::start().await;
     let mut channel = side.channel().await;
     for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
@@ -224,7 +225,7 @@ async fn a_transaction_is_bounded_in_each_list_and_in_depth() {
     is(kv.txn(puts(129)).await, Code::InvalidArgument, many);
     is(kv.txn(compares(129)).await, Code::InvalidArgument, many);
     is(kv.txn(pb::TxnRequest { failure: puts(129).success, ..Default::default() }).await, Code::InvalidArgument, many);
-    // What is inside has what the lists around it leave.
+    // A nested list gets what the outer lists leave of the limit.
     let inside = |left: usize| {
         let mut outer = puts(127);
         outer.success.push(pb::RequestOp { request: Some(Op::RequestTxn(txn(vec![Op::RequestRange(range("a")); left]))) });
@@ -249,7 +250,7 @@ async fn a_transaction_is_bounded_in_each_list_and_in_depth() {
 
 /// As deep as a message's bytes allow: far beyond any stack.
 #[tokio::test]
-async fn what_is_nested_without_end_takes_no_stack() {
+async fn deep_nesting_does_not_overflow_the_stack() {
     let side = Side::start().await;
     let mut nested: Vec<u8> = Vec::new();
     // From the inside out, lengths first known: built backwards, then turned around.
@@ -284,7 +285,7 @@ async fn what_is_nested_without_end_takes_no_stack() {
 }
 
 #[tokio::test]
-async fn a_key_is_any_bytes_but_none() {
+async fn key_is_any_nonempty_bytes() {
     let side = Side::start().await;
     let mut kv = side.kv().await;
     let key = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
@@ -316,7 +317,7 @@ async fn a_key_is_any_bytes_but_none() {
 }
 
 #[tokio::test]
-async fn numbers_go_to_their_ends() {
+async fn extreme_numbers_are_handled() {
     let side = Side::start().await;
     let mut kv = side.kv().await;
     for value in ["1", "2", "3"] {
@@ -386,7 +387,7 @@ async fn names_are_long_and_passwords_are_not() {
 }
 
 #[tokio::test]
-async fn every_address_of_a_member_is_looked_at() {
+async fn every_member_address_is_validated() {
     let side = Side::start().await;
     let mut members = ClusterClient::new(side.channel().await);
     let mut add = async |urls: Vec<String>| members.member_add(pb::MemberAddRequest { peer_ur_ls: urls, is_learner: true }).await;
@@ -435,7 +436,7 @@ async fn watches_are_bounded() {
 }
 
 #[test]
-fn the_page_says_the_bounds() {
+fn docs_state_the_limits() {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/etcd.md")).expect("the page");
     let table = page.split_once("## Limits").expect("it has them").1;
     let (etcd, serve, hub, store) = (EtcdLimits::default(), ServeLimits::default(), HubLimits::default(), StoreLimits::default());

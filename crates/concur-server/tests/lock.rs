@@ -1,4 +1,4 @@
-//! Locks and elections as services: turns, refusals, and that nobody who left stands in the way.
+//! Locks and elections as services: turns, refusals, and that a waiter that left blocks nobody.
 
 mod common;
 
@@ -49,7 +49,7 @@ fn seen(result: Result<impl Sized, Status>) -> (Code, String) {
 }
 
 #[tokio::test]
-async fn one_holds_a_lock_and_the_next_gets_it_when_it_is_released() {
+async fn lock_passes_to_the_next_waiter_on_release() {
     let node = Node::start().await;
     let mut locks = LockClient::new(node.channel().await);
     grant(&node, 0x1f).await;
@@ -69,7 +69,7 @@ async fn one_holds_a_lock_and_the_next_gets_it_when_it_is_released() {
 }
 
 #[tokio::test]
-async fn a_lock_goes_with_its_lease_and_without_one_gets_one() {
+async fn lock_ends_with_its_lease_and_gets_one_by_default() {
     let node = Node::start().await;
     let mut locks = LockClient::new(node.channel().await);
     let held = locks.lock(lock("m", 0)).await.expect("a lock").into_inner();
@@ -85,14 +85,14 @@ async fn a_lock_goes_with_its_lease_and_without_one_gets_one() {
 }
 
 #[tokio::test]
-async fn who_goes_while_waiting_leaves_the_line() {
+async fn cancelled_waiter_leaves_the_line() {
     let node = Node::start().await;
     let mut locks = LockClient::new(node.channel().await);
     for id in [1, 2, 3] {
         grant(&node, id).await;
     }
     let held = locks.lock(lock("m", 1)).await.expect("a lock").into_inner();
-    // One breaks off, one has waited long enough.
+    // One waiter cancels, and one times out.
     let mut other = locks.clone();
     let gone = tokio::spawn(async move { other.lock(lock("m", 2)).await });
     until_keys(&node, "m/", 2).await;
@@ -107,7 +107,7 @@ async fn who_goes_while_waiting_leaves_the_line() {
 }
 
 #[tokio::test]
-async fn whose_key_is_gone_when_its_turn_comes_does_not_get_the_lock() {
+async fn waiter_whose_key_is_gone_does_not_get_the_lock() {
     let node = Node::start().await;
     let mut locks = LockClient::new(node.channel().await);
     grant(&node, 1).await;
@@ -123,7 +123,7 @@ async fn whose_key_is_gone_when_its_turn_comes_does_not_get_the_lock() {
 }
 
 #[tokio::test]
-async fn refusals_come_as_etcds_client_says_them() {
+async fn errors_match_those_of_etcds_client() {
     let node = Node::start().await;
     let mut locks = LockClient::new(node.channel().await);
     let mut elections = ElectionClient::new(node.channel().await);
@@ -144,7 +144,7 @@ async fn refusals_come_as_etcds_client_says_them() {
 }
 
 #[tokio::test]
-async fn one_leads_at_a_time_and_observers_see_each() {
+async fn election_has_one_leader_at_a_time_and_observers_see_each() {
     let node = Node::start().await;
     let mut elections = ElectionClient::new(node.channel().await);
     let name = Bytes::from_static(b"e");
@@ -165,7 +165,7 @@ async fn one_leads_at_a_time_and_observers_see_each() {
     let second = campaign(2, "two");
     let waits = tokio::spawn(async move { other.campaign(second).await });
     until_keys(&node, "e/", 2).await;
-    // Who leads the cluster meanwhile is nothing to those who wait.
+    // A change of the cluster's leader does not affect waiters.
     node.pulse.set_leader(0, 2);
     node.pulse.set_leader(common::IDENTITY.member, 3);
     elections.proclaim(epb::ProclaimRequest { leader: Some(won.clone()), value: "eins".into() }).await.expect("it leads");

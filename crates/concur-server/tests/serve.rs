@@ -46,7 +46,7 @@ async fn pages_are_served_beside_grpc_on_one_port() {
     assert!(page.contains("# TYPE concur_build_info gauge\n") && !page.contains("# EOF"), "{page}");
 }
 
-/// What a call of gRPC by HTTP/2 is answered that has this authority.
+/// The response to a gRPC call over HTTP/2 with this `:authority`.
 async fn call_with_authority(node: &Node, authority: &[u8]) -> Vec<u8> {
     let frame =
         |kind: u8, flags: u8, stream: u8, payload: &[u8]| [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat();
@@ -93,7 +93,7 @@ async fn call_with_authority(node: &Node, authority: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn whatever_a_client_calls_the_server_is_served() {
+async fn any_authority_is_served() {
     let node = Node::start().await;
     for authority in ["127.0.0.1:2379", "http://127.0.0.1:2379", "#initially=[127.0.0.1:2379]", "/run/etcd.sock"] {
         assert_eq!(call_with_authority(&node, authority.as_bytes()).await, [1, 3], "{authority}");
@@ -129,7 +129,7 @@ async fn health_fails_without_a_leader_and_says_why() {
 }
 
 #[tokio::test]
-async fn a_connection_too_many_is_told_so_and_a_place_is_given_back() {
+async fn connection_limit_refuses_until_one_closes() {
     let serve = ServeLimits { connections_max: 1, ..ServeLimits::default() };
     let node = Node::start_with(Setup { serve, ..Setup::default() }).await;
     let mut kv = KvClient::new(node.channel().await);

@@ -83,7 +83,7 @@ fn event(kind: i32, key: &str, value: &str, revision: i64) -> (i32, String, Stri
 }
 
 #[tokio::test]
-async fn what_happens_after_creation_is_told_in_order() {
+async fn events_after_creation_arrive_in_order() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut watches = Watches::open(node.channel().await).await;
@@ -99,7 +99,7 @@ async fn what_happens_after_creation_is_told_in_order() {
 }
 
 #[tokio::test]
-async fn a_watch_from_the_past_gets_the_history_then_what_comes() {
+async fn watch_from_the_past_gets_history_then_new_events() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..10 {
@@ -210,7 +210,7 @@ async fn one_revision_comes_whole_or_in_fragments() {
 }
 
 #[tokio::test]
-async fn progress_is_told_once_and_never_before_the_events() {
+async fn progress_is_sent_once_and_never_before_the_events() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..100 {
@@ -228,7 +228,7 @@ async fn progress_is_told_once_and_never_before_the_events() {
 }
 
 #[tokio::test]
-async fn a_quiet_watch_is_told_the_revision_if_it_asked() {
+async fn idle_watch_gets_progress_notifications_if_it_asked() {
     let hub = HubLimits { notify_interval: Duration::from_millis(100), ..HubLimits::default() };
     let node = Node::start_with(Setup { hub, ..Setup::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
@@ -245,7 +245,7 @@ async fn a_quiet_watch_is_told_the_revision_if_it_asked() {
 }
 
 #[tokio::test]
-async fn thousands_of_watchers_on_one_stream_are_each_told_once() {
+async fn thousands_of_watchers_on_one_stream_each_get_an_event_once() {
     const WATCHERS: i64 = 4000;
     const KEYS: i64 = 50;
     let node = Node::start().await;
@@ -273,7 +273,7 @@ async fn thousands_of_watchers_on_one_stream_are_each_told_once() {
 }
 
 #[tokio::test]
-async fn a_stream_with_a_watcher_that_is_behind_is_told_progress_only_behind_all_its_events() {
+async fn progress_waits_for_the_events_of_a_lagging_watcher() {
     let node = Node::start_with(Setup { hub: HubLimits { slice_changes_max: 8, ..HubLimits::default() }, ..Setup::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..300 {
@@ -295,7 +295,7 @@ async fn a_stream_with_a_watcher_that_is_behind_is_told_progress_only_behind_all
 }
 
 #[tokio::test]
-async fn progress_asked_for_before_does_not_overtake_the_history_of_a_watcher_created_since() {
+async fn pending_progress_does_not_overtake_a_new_watchers_history() {
     let node = Node::start().await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..3 {

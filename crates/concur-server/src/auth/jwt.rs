@@ -1,10 +1,10 @@
-//! Tokens that say themselves who shows them: JSON Web Tokens with etcd's claims, `username`, `revision` and `exp`.
+//! Self-contained tokens: JSON Web Tokens with etcd's claims, `username`, `revision` and `exp`.
 //!
-//! Tokens that others sign are read as etcd's library reads them: `nbf` and `exp` count where they stand, in whole seconds, and nothing
-//! else does, `aud` included. Keys may be in any form that it reads (`ring_crypto`).
+//! The node validates tokens that others sign as etcd's library does: it checks `nbf` and `exp` if present, in whole seconds, and nothing
+//! else, not even `aud`. Keys may be in any form that the library reads (`ring_crypto`).
 //!
-//! A node with a public key only reads tokens that somebody else signs; it lets nobody in by password. Signing runs off the node's
-//! thread, reading does not: it takes some tens of microseconds.
+//! A node that has only a public key verifies tokens that others sign, and authenticates nobody by password. Signing runs off the node's
+//! thread. Verifying runs on it, since it takes some tens of microseconds.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::ring_crypto;
 
-/// What is signed.
+/// The claims that this node signs.
 #[derive(Serialize)]
 struct Claims {
     username: String,
@@ -25,15 +25,15 @@ struct Claims {
     exp: u64,
 }
 
-/// What is read: whoever signs may write numbers with a point, and leave the times out, or zero, as with etcd.
+/// The claims of a received token. As with etcd, numbers may have a decimal point, and times may be missing or zero.
 #[derive(Deserialize)]
 struct Claimed {
     username: String,
     revision: f64,
-    /// The first second in which it is no longer good.
+    /// The first second in which the token is expired.
     #[serde(default)]
     exp: f64,
-    /// The first in which it is.
+    /// The first second in which it is valid.
     #[serde(default)]
     nbf: f64,
 }
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Jwt {
 }
 
 impl Jwt {
-    /// Of keys in PEM; for an HMAC the private one is the secret, as it stands in its file. The error says what is wrong.
+    /// Takes keys in PEM; for an HMAC the private one is the secret, as it stands in its file. The error says what is wrong.
     pub(super) fn new(algorithm: Algorithm, public: Option<Vec<u8>>, private: Option<Vec<u8>>, ttl: Duration) -> Result<Self, String> {
         ring_crypto::install();
         let signs = private.as_deref().map(|pem| signing_key(algorithm, pem)).transpose()?;
@@ -70,14 +70,14 @@ impl Jwt {
         };
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
-        // Times are looked at in `read`, and nobody says which audience this is.
+        // `read` checks the times, and no option names an audience.
         (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
         let jwt = Self { algorithm, validation, reads, signs: signs.map(Arc::new), ttl };
         jwt.try_out()?;
         Ok(jwt)
     }
 
-    /// Who a token says shows it, if its signature and time hold.
+    /// The user that a token names, if its signature and times are valid.
     pub(super) fn read(&self, token: &str) -> Option<Asker> {
         let read = jsonwebtoken::decode::<Claimed>(token, &self.reads, &self.validation).ok()?;
         let Claimed { username, revision, exp, nbf } = read.claims;
@@ -124,7 +124,7 @@ fn signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, String> 
 
 fn reading_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, String> {
     let Some(key) = concur_tls::public_key(pem) else {
-        // PKCS#1, which says nothing but the key.
+        // PKCS#1 holds the bare key.
         let alone = algorithm.family() == AlgorithmFamily::Rsa && String::from_utf8_lossy(pem).contains("BEGIN RSA PUBLIC KEY");
         let key = alone.then(|| DecodingKey::from_rsa_pem(pem).ok()).flatten();
         return key.ok_or_else(|| "the public key cannot be read: there is neither one for the sign-method nor a certificate".into());
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_signed_reads_as_signed_by_every_method() {
+    async fn tokens_round_trip_with_every_sign_method() {
         let (hour, secret) = (Duration::from_secs(3600), Some(b"a secret of some length".to_vec()));
         for (algorithm, public, private) in [
             (Algorithm::HS256, None, secret.clone()),
@@ -238,7 +238,7 @@ mod tests {
         }
         let unsigned = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MX0.";
         assert_eq!(jwt.read(unsigned), None);
-        // A public key as an HMAC's secret, the oldest trick.
+        // Algorithm confusion: a public key used as an HMAC's secret.
         let rsa = Jwt::new(Algorithm::RS256, key!("rsa.pub.pem"), None, hour).expect("a key");
         let forged = signed(Algorithm::HS256, r#"{"username":"root","revision":9}"#, include_bytes!("../../tests/keys/rsa.pub.pem"));
         assert_eq!(rsa.read(&forged), None);

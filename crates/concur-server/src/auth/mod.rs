@@ -1,18 +1,18 @@
-//! Who asks: passwords, tokens and certificates, in front of the store's users and roles.
+//! Authentication: passwords, tokens and certificates, in front of the store's users and roles.
 //!
-//! The store judges what a user may do ([`concur_kv::Auth`]); what stands here finds out which user it is. A request shows a token in
-//! its metadata, or came over a connection whose certificate names somebody (its credentials); the [`Authority`] turns that into an
-//! [`Asker`], which travels with the command or read to where it is judged. While auth is off none of it is looked at.
+//! The store decides what a user may do ([`concur_kv::Auth`]); this module finds out who the user is. A request's credentials are a token
+//! in its metadata, or the name in its connection's certificate. The [`Authority`] turns them into an [`Asker`], which travels to the store
+//! with the command or read. While auth is off, the node ignores credentials.
 //!
 //! **Passwords** (`passwords.rs`) are kept as bcrypt hashes, made and compared off the node's thread, few at a time.
 //!
-//! **Simple tokens** are sixteen random letters and a number. Authenticating is a command, by which every node learns a digest of
-//! the token ([`Known`]), so that it is good at each of them. A node forgets one that was not shown to it for its time to live, that
-//! its user's end or new password voids, or with the end of the process; whoever shows it authenticates again. A node that does not
-//! know a token catches up with the others once before it says no.
+//! **Simple tokens** are sixteen random letters and a number. Authenticating is a command, by which every node learns a digest of the token
+//! ([`Known`]), so every node accepts it. A node drops a token that it has not seen for its time to live, when the user is deleted or
+//! changes the password, and when the process ends; the client then authenticates again. A node that does not know a token catches up with
+//! the others once before it refuses it.
 //!
-//! **JWT** (`jwt.rs`): the token itself says who and under which revision, signed; nothing is kept, and nothing but its time and a
-//! later revision of the users ends it.
+//! **JWT** (`jwt.rs`): the signed token names the user and the auth revision. Nodes keep nothing, and only its expiry or a later auth
+//! revision invalidates it.
 //!
 //! Not here: TLS, which only leaves the name of a verified certificate with the request ([`ClientName`]), and which call needs what.
 
@@ -43,7 +43,7 @@ use passwords::Passwords;
 /// Letters in front of the number of a simple token.
 const TOKEN_LETTERS: usize = 16;
 
-/// What a request shows of who it comes from.
+/// What a request presents to identify its sender.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Credentials {
     token: Option<String>,
@@ -69,7 +69,7 @@ enum Tokens {
     Jwt(Box<Jwt>),
 }
 
-/// Finds out who asks, and lets users in.
+/// Identifies the user of a request, and authenticates users.
 #[derive(Debug)]
 pub struct Authority {
     tokens: Tokens,
@@ -82,10 +82,10 @@ impl Default for Authority {
     }
 }
 
-/// A token for a user, and what must be decided before it is good.
+/// A token for a user, and what must be decided before it is valid.
 pub(crate) struct Fresh {
     pub(crate) token: String,
-    /// A digest that every node must learn, if it must.
+    /// The digest that every node must learn, if this kind of token needs one.
     pub(crate) digest: Option<[u8; 32]>,
 }
 
@@ -96,7 +96,7 @@ impl Authority {
         Ok(Self { tokens, passwords: Passwords::new(options.bcrypt_cost) })
     }
 
-    /// Who shows these credentials. Called only while auth is on at this node.
+    /// The user that these credentials identify. Called only while auth is on at this node.
     pub(crate) async fn asker(&self, store: &StoreHandle, shown: &Credentials, deadline: Instant) -> Result<Asker, Status> {
         let known = store.pulse().auth();
         let user = |name: String| Asker::User { name, revision: known.revision() };
@@ -125,7 +125,7 @@ impl Authority {
     }
 }
 
-/// Whose a simple token is. A node that does not know it may only be behind the one that assigned it.
+/// The user of a simple token. A node that does not know the token may just lag behind the one that assigned it.
 async fn simple(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, Status> {
     let invalid = || errors::INVALID_AUTH_TOKEN.into();
     let numbered = token.rsplit_once('.').is_some_and(|(letters, number)| !letters.is_empty() && number.parse::<u64>().is_ok());
@@ -145,7 +145,7 @@ async fn simple(store: &StoreHandle, token: &str, deadline: Instant) -> Result<S
     user.ok_or_else(invalid)
 }
 
-/// What is kept of a token: of one that is not known it tells nothing.
+/// What nodes keep of a token. The digest does not reveal the token.
 fn digest(token: &str) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
     let mut bytes = [0; 32];
@@ -159,7 +159,7 @@ fn random_letters() -> Result<String, Status> {
     while letters.len() < TOKEN_LETTERS {
         let mut bytes = [0; TOKEN_LETTERS];
         random.fill(&mut bytes).map_err(|_| Status::internal("concur: the operating system gives no random numbers"))?;
-        // Those that no whole round of the alphabet reaches are left out, or some letters would come more often.
+        // Bytes beyond the last multiple of the alphabet's length are skipped, or some letters would be more likely.
         let fair = bytes.iter().filter(|&&byte| usize::from(byte) < LETTERS.len() * 4);
         letters.extend(fair.take(TOKEN_LETTERS - letters.len()).map(|&byte| char::from(LETTERS[usize::from(byte) % LETTERS.len()])));
     }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_are_letters_and_differ() {
+    fn token_letters_are_alphabetic_and_random() {
         let (a, b) = (random_letters().expect("letters"), random_letters().expect("letters"));
         assert!(a.len() == TOKEN_LETTERS && a.bytes().all(|byte| byte.is_ascii_alphabetic()), "{a}");
         assert_ne!(a, b);

@@ -8,21 +8,21 @@ use jsonwebtoken::Algorithm;
 use super::TOKEN_TTL;
 use super::jwt::Jwt;
 
-/// How much a hash of a password costs, unless something else is said.
+/// The default bcrypt cost.
 pub(super) const BCRYPT_COST: u32 = 10;
 
-/// How long a JWT lives, unless its options say so.
+/// The default lifetime of a JWT.
 const JWT_TTL: Duration = Duration::from_secs(300);
 
 /// The sign-methods.
 const SERVED: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 and HS512";
 
-/// What a node is told of passwords and tokens.
+/// A node's options for passwords and tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthOptions {
     /// `simple`, or `jwt,sign-method=NAME` with `priv-key=FILE`, `pub-key=FILE`, `ttl=DURATION`.
     pub auth_token: String,
-    /// How long a simple token lives after it was last shown.
+    /// How long a simple token lives after it was last used.
     pub token_ttl: Duration,
     /// The cost of a hash of a password: 4 to 31, each one more doubles it.
     pub bcrypt_cost: u32,
@@ -37,7 +37,7 @@ impl Default for AuthOptions {
 /// Why the options cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthOptionsError {
-    /// They are not of the form.
+    /// They are malformed.
     #[error("--auth-token: {what}. Write `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`")]
     Form {
         /// What is wrong.
@@ -46,9 +46,9 @@ pub enum AuthOptionsError {
     /// A key cannot be read.
     #[error("--auth-token: {}: {source}", path.display())]
     File {
-        /// Which.
+        /// The key's file.
         path: PathBuf,
-        /// The operating system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A key cannot be used.
@@ -88,7 +88,7 @@ impl JwtOptions {
         for part in parts {
             let (name, value) = part.split_once('=').filter(|(_, value)| !value.contains('=')).ok_or_else(|| form(format!("`{part}`")))?;
             let twice = match name {
-                // As if it were not there.
+                // An empty value counts as absent.
                 "pub-key" | "priv-key" | "ttl" if value.is_empty() => false,
                 "sign-method" => options.method.replace(value.to_owned()).is_some(),
                 "pub-key" => options.public.replace(value.into()).is_some(),
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_that_are_none_are_refused_with_what_is_wrong() {
+    fn invalid_options_are_refused_with_the_reason() {
         for (text, says) in [
             ("", "no tokens of the kind ``"),
             ("nop", "no tokens of the kind `nop`"),

@@ -1,7 +1,7 @@
 //! Passwords and their bcrypt hashes.
 //!
-//! Hashing is slow on purpose, so it runs on threads of its own, a few at a time; a bounded number waits, and beyond it a request is
-//! refused at once. Passwords themselves go no further than this.
+//! Hashing is slow on purpose, so it runs on threads of its own, a few at a time; a bounded number of requests waits, and the node refuses
+//! further ones at once. Plain passwords never leave this module.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ const AT_ONCE: usize = 2;
 /// Requests that wait for one, those under way included.
 const WAITING_MAX: usize = 256;
 
-/// What bcrypt takes.
+/// The longest password that bcrypt accepts.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 #[derive(Debug)]
@@ -32,7 +32,6 @@ impl Passwords {
         Self { cost, places: Semaphore::new(WAITING_MAX), turns: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
-    /// A hash of a password.
     pub(crate) async fn hash(&self, password: String) -> Result<Bytes, Status> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Status::unknown("bcrypt: password length exceeds 72 bytes"));
@@ -42,7 +41,7 @@ impl Passwords {
         hashed.map(Bytes::from).map_err(|error| Status::internal(format!("concur: the password cannot be hashed: {error}")))
     }
 
-    /// Whether a password matches a hash. No password matches what is no hash.
+    /// Whether a password matches a hash. No password matches a malformed hash.
     pub(crate) async fn matches(&self, password: String, hash: Bytes) -> Result<bool, Status> {
         let compare = move || std::str::from_utf8(&hash).is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
         self.slowly(compare).await
@@ -50,7 +49,7 @@ impl Passwords {
 
     async fn slowly<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
         let _place = self.places.try_acquire().map_err(|_| Status::from(errors::TOO_MANY_REQUESTS))?;
-        // The turn goes with the work: whoever gives up waiting does not end it.
+        // The permit moves into the task: hashing goes on even if the caller stops waiting.
         let turn = self.turns.clone().acquire_owned().await.map_err(|_| Status::from(errors::STOPPED))?;
         let run = move || {
             let done = work();

@@ -1,7 +1,7 @@
 //! The signatures of tokens, by *ring*: HMAC, RSA (PKCS#1 and PSS), ECDSA on P-256 and P-384, Ed25519.
 //!
-//! The library that reads and writes the tokens leaves cryptography to whoever provides it, and knows no tokens signed on P-521 (`ES512`).
-//! Keys are told apart by what they hold, not by what their file calls them: RSA in PKCS#1 and PKCS#8, ECDSA in SEC1 and PKCS#8.
+//! The library that reads and writes the tokens leaves cryptography to a provider, and knows no tokens signed on P-521 (`ES512`). Keys are
+//! told apart by what they hold, not by what their file calls them: RSA in PKCS#1 and PKCS#8, ECDSA in SEC1 and PKCS#8.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
@@ -30,11 +30,11 @@ const ED25519_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112"
 pub(super) fn install() {
     static PROVIDER: CryptoProvider =
         CryptoProvider { signer_factory: signer, verifier_factory: verifier, key_utils: KeyUtils::new_unimplemented() };
-    // Whoever was first installed the same.
+    // An earlier call installed the same provider.
     let _ = PROVIDER.install_default();
 }
 
-/// The key that reads what `key` signs.
+/// The key that verifies what `key` signs.
 pub(super) fn public_of(algorithm: Algorithm, key: &EncodingKey) -> Result<DecodingKey, String> {
     Ok(match Private::of(algorithm, key)? {
         Private::Secret(_) => DecodingKey::from_secret(key.as_bytes()),
@@ -78,7 +78,7 @@ impl Private {
                 (Some(hash), _) => Self::Secret(hmac::Key::new(hash, bytes)),
                 (_, Some(padding)) => {
                     let pair = RsaKeyPair::from_pkcs8(bytes);
-                    // PKCS#1 is no PKCS#8 from its second number on.
+                    // PKCS#1 and PKCS#8 differ from the second field on.
                     let pair =
                         pair.or_else(|why| if why.to_string() == "InvalidEncoding" { RsaKeyPair::from_der(bytes) } else { Err(why) });
                     Self::Rsa(Box::new(pair.map_err(|why| unusable(told(why)))?), padding)

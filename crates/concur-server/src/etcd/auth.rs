@@ -1,7 +1,7 @@
-//! The Auth service: users, roles, and how one becomes a user.
+//! The Auth service: users, roles, and authentication.
 //!
-//! A password is hashed before its command is proposed, and checked before a token is assigned; neither it nor the token is part of
-//! what is decided. If users or roles change between the check and the token, the password is checked again.
+//! The node hashes a password before it proposes the command, and checks it before it assigns a token; neither password nor token enters
+//! the log. If users or roles change between the check and the token, the node checks the password again.
 
 use std::time::Instant;
 
@@ -105,7 +105,7 @@ impl Etcd {
         let caller = self.caller(Call::UserChangePassword, &request).await?;
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
         let password = match password {
-            // A hash that whoever asks has made is taken as it is.
+            // A hash that the client made is stored as it is.
             password if password.is_empty() => decoded(&hashed_password)?,
             password => self.authority.passwords().hash(password).await?,
         };

@@ -1,8 +1,7 @@
-//! The Cluster service: who is in, and changes of that.
+//! The Cluster service: lists and changes the membership.
 //!
-//! A member that is added to vote observes first and is promoted by the voters themselves once it is close behind, so that it is
-//! shown as a learner until then. It has no name in etcd's call: it is called by its peer address, and whoever joins from there takes
-//! that name.
+//! A member that is added as a voter starts as a learner, and the voters promote it once it has caught up. etcd's call gives it no name, so
+//! the configuration names it by its peer address, and the node that joins from that address becomes this member.
 
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome};
 use concur_proto::etcdserverpb as pb;
@@ -16,9 +15,9 @@ use crate::metrics::Call;
 use concur_core::Wire;
 use std::time::{Duration, Instant};
 
-/// How often a change is asked for again that came too early.
+/// The interval between retries of a change that came too early.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// Within what time members are heard, if they are there: an epoch may have just begun, or a disk may stall.
+/// How long a live member may stay unheard: an epoch may have just begun, or a disk may stall.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
 #[tonic::async_trait]
@@ -101,8 +100,8 @@ impl Etcd {
         self.change(caller, Change::Lead { id: member.number }).await.map(drop)
     }
 
-    /// Has a change decided. Clients of etcd make one after another and expect each to be taken: one that comes before the last has
-    /// settled waits for that.
+    /// Commits a membership change. etcd's clients send one after another and expect each to succeed, so a change waits until the previous
+    /// one has settled.
     async fn change(&self, caller: &Caller, change: Change) -> Result<Configuration, Status> {
         let began = Instant::now();
         loop {
@@ -139,17 +138,17 @@ impl Etcd {
     }
 }
 
-/// Whether a member that was added without a name has shown itself: until then etcd's clients are shown none.
+/// Whether a member that was added without a name has started: until then etcd's clients see no name.
 fn has_started(member: &Member) -> bool {
     let unnamed = member.peer_urls.iter().any(|url| concur_tls::host_port(url) == member.name);
     !unnamed || !member.client_urls.is_empty()
 }
 
-/// Whether a change that is refused so, and was asked for so long ago, may be taken in a moment.
+/// Whether a change that was refused with `error`, after waiting for `waited`, may succeed shortly.
 fn settles(error: &ChangeError, waited: Duration) -> bool {
     match error {
         ChangeError::UnderWay { .. } | ChangeError::Superseded { .. } => true,
-        // The others have not yet been heard in an epoch that has just begun; or they are not there.
+        // The others have not yet been heard in an epoch that has just begun; or they are down.
         ChangeError::NoQuorum { .. } => waited < HEARD_WITHIN,
         _ => false,
     }

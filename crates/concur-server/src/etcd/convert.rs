@@ -1,8 +1,8 @@
-//! Between etcd's messages and the store's commands, queries and answers.
+//! Converts between etcd's messages and the store's commands, queries and answers.
 //!
-//! Requests are taken apart here and nowhere else. What the store itself refuses (an empty key, a duplicate one) is not
-//! checked again, but where a request can also be wrong in a way that the store's types cannot say (a sort order that does not exist,
-//! an operation that asks for nothing) everything is checked first, in the order in which etcd does.
+//! Only this module takes requests apart. It does not repeat the store's checks (an empty key, a duplicate one), except where a request can
+//! also be wrong in a way that the store's types cannot express (an unknown sort order, an empty operation). There it checks everything
+//! first, in etcd's order.
 
 use concur_kv as store;
 use concur_kv::{KvError, LeaseId, Revision};
@@ -25,7 +25,7 @@ pub(crate) fn check_range(range: &pb::RangeRequest) -> Result<(), KvError> {
     Ok(())
 }
 
-/// Checks a transaction that etcd's API asks for. What it writes twice is found by the store.
+/// Checks a transaction that etcd's API asks for. The store finds duplicate writes.
 pub(crate) fn check_txn(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), KvError> {
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let left = ops_max.checked_sub(longest).ok_or(KvError::TooManyOps)?;
@@ -104,9 +104,8 @@ fn op(op: pb::RequestOp) -> Result<store::Op, KvError> {
     })
 }
 
-// The named target decides; what it is compared with is zero or empty unless the union gives that very field. A target that does not
-// exist compares as equal, and a result that does not exist is always the right one, as in etcd; only where there is no key a compare
-// of values holds never.
+// The named target decides; what it is compared with is zero or empty unless the union gives that very field. A target that does not exist
+// compares as equal, and a result that does not exist always holds, as in etcd. But a compare of values never holds for a missing key.
 fn compare(compare: pb::Compare) -> store::Compare {
     use store::Relation::{Equal, Greater, Less, NotEqual};
     let relation = match CompareResult::try_from(compare.result) {

@@ -1,4 +1,4 @@
-//! The Election service: of those who campaign for a name one leads, and the next when it resigns or its lease ends.
+//! The Election service: one of the candidates for a name leads, and the next takes over when it resigns or its lease ends.
 
 use bytes::Bytes;
 use concur_kv::{DeleteRange, LeaseId, Op, Revision, Txn};
@@ -143,7 +143,7 @@ async fn tell(leaders: &mpsc::Sender<Observed>, header: ResponseHeader, kv: KeyV
     leaders.send(Ok(pb::LeaderResponse { header: Some(header), kv: Some(kv) })).await.is_ok()
 }
 
-/// The first who puts a key where there is none.
+/// Waits for the first candidate of an election that has none.
 async fn next_leader(turns: &Turns, line: &Line, header: ResponseHeader) -> Result<Option<(ResponseHeader, KeyValue)>, Status> {
     let create = Create { key: line.prefix(), range_end: line.end(), start: header.revision, no_delete: true, ..Create::default() };
     let mut watch = turns.watch(create).await?;
@@ -155,7 +155,7 @@ async fn next_leader(turns: &Turns, line: &Line, header: ResponseHeader) -> Resu
     Ok(None)
 }
 
-/// What one leader proclaims. Whether it ended and another may lead.
+/// Sends what one leader proclaims. Returns whether its leadership ended, so that another may lead.
 async fn follow(turns: &Turns, key: Bytes, from: i64, leaders: &mpsc::Sender<Observed>) -> Result<bool, Status> {
     let mut watch = turns.watch(Create { key, start: from, ..Create::default() }).await?;
     while let Some(response) = watch.next().await {

@@ -1,4 +1,4 @@
-//! What etcd's clients expect a refusal to say: the code and the exact text, which they compare.
+//! The errors that etcd's clients expect: the code and the exact text, which they compare.
 //!
 //! The table is a fact of etcd's API, as of 3.7.3. Conversions from refusals of the state machine and of the replica stand with the
 //! services that need them.
@@ -101,8 +101,8 @@ table! {
     DEADLINE_EXCEEDED DeadlineExceeded "etcdserver: context deadline exceeded";
 }
 
-/// A message that was not read, refused as clients know it: one beyond the limit in the words of gRPC's Go library, one nested too
-/// deep, which only transactions are, as one of too many operations. Any other refusal is as it was.
+/// Rewords the error for an undecodable message as clients know it. An oversized message gets the text of gRPC's Go library; one nested too
+/// deep, always a transaction, gets "too many operations". Other errors stay unchanged.
 pub(crate) fn of_a_message(status: Status) -> Status {
     if status.code() == Code::Internal && status.message().contains("recursion limit reached") {
         return TOO_MANY_OPS.into();
@@ -122,7 +122,7 @@ pub(crate) fn of_a_message(status: Status) -> Status {
     }
 }
 
-/// How a refusal reads as the reason for which a watch is cancelled: as etcd's own library prints a status.
+/// Formats an error as a watch's cancel reason, the way etcd's library prints a status.
 pub(crate) fn in_a_watch(status: &Status) -> String {
     let code = match status.code() {
         Code::InvalidArgument => "InvalidArgument",
@@ -135,7 +135,7 @@ pub(crate) fn in_a_watch(status: &Status) -> String {
     format!("rpc error: code = {code} desc = {}", status.message())
 }
 
-/// Why a watch does not stand, as its stream is told.
+/// The reason that a stream gets when a watch is not created.
 pub(crate) fn not_watched(why: &NotCreated) -> String {
     match why {
         NotCreated::NoRevision => COMPACTED.text.to_owned(),
@@ -145,7 +145,7 @@ pub(crate) fn not_watched(why: &NotCreated) -> String {
     }
 }
 
-/// How a stream of watches ends that the node ends.
+/// The status with which the node ends a watch stream.
 pub(crate) fn ended(why: Ended) -> Status {
     match why {
         Ended::NoLeader => NO_LEADER.into(),

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use super::Etcd;
 use crate::metrics::Call;
 
-/// How often a watched health is looked at.
+/// How often a health watch polls.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[tonic::async_trait]

@@ -1,4 +1,4 @@
-//! The Lock service: one holder a name, those who wait in the order in which they came.
+//! The Lock service: each name has one holder, and waiters get the lock in order of arrival.
 
 use concur_kv::{Op, Revision, Txn};
 use concur_proto::v3lockpb as pb;

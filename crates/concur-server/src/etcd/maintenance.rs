@@ -103,7 +103,7 @@ impl Etcd {
                 _ => return Err(unexpected()),
             },
         };
-        // To arm or disarm no alarm changes none, and tells of none.
+        // Arming or disarming the alarm type `NONE` changes nothing and lists nothing.
         let listed = request.action == AlarmAction::Get as i32 || kind.is_some();
         let alarms = if listed { alarms } else { Vec::new() };
         let shown = alarms.into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).map(|alarm| pb::AlarmMember {
@@ -174,7 +174,7 @@ impl Etcd {
         if self.store.status().await.map_err(refused)?.level > 0 {
             return Ok(answer);
         }
-        // Members of the first release may be there, and whoever compares hashes is to find the same.
+        // Members of the first release may be present, and all members must report the same hash.
         let at = Revision(revision);
         self.read(Level::Eventual, reads_all(), caller, move |kv| kv.hash_of_history_at(at)).await?.map_err(kv_error)
     }

@@ -1,8 +1,7 @@
 //! A snapshot in etcd's own file, streamed.
 //!
-//! It is made from what the engine keeps, on a thread of its own: the node goes on, and memory is taken for a part or two. What it
-//! holds is everything that was acknowledged before it was asked for, or if no quorum can be asked, everything that this member has
-//! executed, as etcd's is.
+//! A thread of its own makes it from the engine's state, so the node keeps serving and only a part or two are in memory. The snapshot holds
+//! every write that was acknowledged before the request. Without a quorum it holds everything that this member has applied, as etcd's does.
 
 use super::{Etcd, kv_error, reads_all, refused};
 use crate::etcd::file::{Export, ExportError, Origin, STORAGE_VERSION};
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-/// How long the others are asked what was acknowledged.
+/// How long the node waits for a read index.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 type Stream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
@@ -58,7 +57,7 @@ impl Etcd {
             let export = Export::measure(view, origin).map_err(failed)?;
             remaining.store(export.bytes(), Atomically::Relaxed);
             let hash = export.write(&mut *out).map_err(failed)?;
-            // The hash comes by itself.
+            // The hash goes in a part of its own.
             out.flush()?;
             out.write_all(&hash)?;
             Ok(())

@@ -1,10 +1,10 @@
-//! What locks and elections share: keys under a name, one a lease, and the turn of the one that was created first.
+//! What locks and elections share: a line of keys under a name, one for each lease, in which the oldest key has the turn.
 //!
-//! etcd implements both services by a client of its own, so that whoever builds a lock from transactions and watches, and whoever asks
+//! etcd implements both services by a client of its own, so that clients that build a lock from transactions and watches, and callers of
 //! the service, wait in one line. Its refusals reach the caller with the client's text under the code `Unknown`, and so they do here.
 //!
-//! Whoever waits holds a key in the line. When the wait fails, or the caller goes, the key is deleted: a [`Claim`] that was not kept does
-//! so when it is dropped. No task waits: the call's own future reads the stream of the watch, and both end together.
+//! Each waiter holds a key in the line. When the wait fails, or the caller goes, the key is deleted: a [`Claim`] that was not kept does so
+//! when it is dropped. No task waits: the call's own future reads the stream of the watch, and both end together.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::watch::{Ask, Change, Create, Ended, Inlet, Kind, Response, StreamId, 
 
 /// The time to live of a lease that is granted because the caller named none, in seconds.
 const LEASE_TTL_S: i64 = 60;
-/// Responses queued for one who waits.
+/// Responses queued for one waiter.
 const RESPONSES_MAX: usize = 16;
 /// Their bytes.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -39,7 +39,7 @@ const AGAIN_AFTER: Duration = Duration::from_millis(50);
 pub(super) struct Turns {
     etcd: Etcd,
     call: Call,
-    /// What the caller showed: each step is asked for on its account.
+    /// The caller's credentials, with which each step runs.
     shown: Arc<Credentials>,
     /// When the caller stops waiting, if it said so.
     ends: Option<Instant>,
@@ -89,7 +89,7 @@ impl Turns {
         }
     }
 
-    /// Waits no longer than the caller does. What etcd's client says is said as it reaches a caller there.
+    /// Waits no longer than the caller does, and words errors as etcd's internal client passes them on.
     pub(super) async fn within<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let done = match self.ends {
             None => work.await,
@@ -101,7 +101,7 @@ impl Turns {
         done.map_err(as_said)
     }
 
-    /// Who asks, as of now: a wait may last longer than what was read of users and roles when it began.
+    /// Authenticates the caller anew: users and roles may change during a wait.
     async fn step(&self) -> Result<Caller, Status> {
         let caller = self.etcd.caller_again(self.call, &self.shown).await?;
         let deadline = self.ends.map_or(caller.deadline, |ends| ends.min(caller.deadline));
@@ -131,7 +131,7 @@ impl Turns {
         }
     }
 
-    /// The first key of a range. While no leader is known it is asked for again: a read does no harm.
+    /// The first key of a range. While no leader is known this retries: a read does no harm.
     pub(super) async fn first(&self, query: RangeQuery) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
         loop {
             match self.etcd.ask(Query::Range(query.clone()), Level::Strong, &self.step().await?).await {
@@ -211,7 +211,7 @@ impl Line {
         [&self.prefix[..], format!("{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat().into()
     }
 
-    /// Behind the last key: the prefix ends in a slash.
+    /// The end of the range: the prefix ends in a slash.
     pub(super) fn end(&self) -> Bytes {
         let mut end = self.prefix.to_vec();
         *end.last_mut().expect("a slash at least") += 1;
@@ -237,7 +237,6 @@ impl Line {
     }
 }
 
-/// One key, as a query.
 pub(super) fn key_of(key: &Bytes) -> RangeQuery {
     RangeQuery { key: key.clone(), ..RangeQuery::default() }
 }
@@ -247,7 +246,6 @@ pub(super) fn created_at(key: Bytes, created: Revision) -> Compare {
     Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target: Target::Create(created) }
 }
 
-/// Puts a key under a lease.
 pub(super) fn put(key: &Bytes, value: Bytes, lease: LeaseId) -> Op {
     Op::Put(Put { key: key.clone(), value, lease, ..Put::default() })
 }
@@ -265,7 +263,7 @@ fn as_said(status: Status) -> Status {
     if status.code() == Code::DeadlineExceeded { status } else { Status::unknown(status.message()) }
 }
 
-/// Whether another leader may do better.
+/// Whether a retry under another leader may succeed.
 fn passes(status: &Status) -> bool {
     [errors::NO_LEADER, errors::LEADER_CHANGED, errors::TIMED_OUT].iter().any(|error| error.text == status.message())
 }

@@ -1,8 +1,8 @@
 //! The Watch service.
 //!
-//! A stream's requests are read by one task and passed to the [hub](crate::watch); its responses are the reading end of the
-//! queue that the hub fills, each change encoded once for all who watch it. A client that has no more to ask keeps its watches; the stream ends
-//! when the client goes, or the hub ends it.
+//! One task reads a stream's requests and passes them to the [hub](crate::watch); its responses are the reading end of the queue that the
+//! hub fills, each change encoded once for all who watch it. A client that closes its sending side keeps its watches; the stream ends when
+//! the client goes, or the hub ends it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use concur_proto::etcdserverpb::watch_create_request::FilterType;
@@ -119,7 +119,7 @@ fn convert(create: WatchCreateRequest) -> Create {
     }
 }
 
-/// What a stream is told, with the ends that etcd's clients know.
+/// A stream's responses, ending with a status that etcd's clients know.
 #[derive(Debug)]
 struct Told(Inlet);
 

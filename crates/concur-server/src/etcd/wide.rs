@@ -1,10 +1,10 @@
 //! Transactions of more operations than the store takes in one list.
 //!
-//! etcd's `--max-txn-ops` may say more than 128, and every member of a cluster has to understand what is decided, those of older releases too. So a long
-//! list goes to the store as transactions inside, without conditions: they are executed in order, at one revision, all or none, as the list
-//! would be. What they answer is put together again.
+//! etcd's `--max-txn-ops` may say more than 128, and every member of a cluster has to understand what is decided, those of older releases
+//! too. So a long list goes to the store as nested transactions, without conditions: they are applied in order, at one revision, all or
+//! none, as the list would be. The front end joins their replies.
 //!
-//! A transaction has as many conditions as before: they cannot be divided.
+//! The limit on conditions stays, since they cannot be divided.
 
 use concur_kv::{KvError, Op, OpReply, TXN_OPS_MAX, Txn, TxnReply};
 
@@ -26,9 +26,9 @@ pub(super) fn divide(txn: Txn) -> Result<(Txn, Divided), KvError> {
     if txn.compare.len().max(txn.success.len()).max(txn.failure.len()) <= TXN_OPS_MAX {
         return Ok((txn, Divided::default()));
     }
-    // As a list it is refused for keys that a transaction inside may write again.
+    // A flat list must not write a key twice, but nested transactions might: check before dividing.
     concur_kv::check_txn(&txn, usize::MAX)?;
-    // What the longest list outside leaves is there for those inside.
+    // Nested lists get what the longest outer list leaves of the limit.
     let parts = txn.compare.len().max(PARTS);
     let each = TXN_OPS_MAX.checked_sub(parts).filter(|each| *each > 0).ok_or(KvError::TooManyOps)?;
     let is_long = |ops: &[Op]| ops.len() > parts;
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_are_executed_as_they_stand() {
+    fn long_lists_apply_as_if_undivided() {
         let mut kv = Kv::new(Config::default());
         for (conditions, count) in [(0, 129), (1, 1024), (64, TXN_OPS_WIDE_MAX), (100, 2800)] {
             let compare = Compare { key: "k".into(), range_end: "".into(), relation: Relation::Equal, target: Target::Version(0) };

@@ -49,7 +49,7 @@ pub enum NodeError {
     Listen {
         /// The address.
         address: String,
-        /// The operating system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// TLS cannot be set up.
@@ -59,7 +59,7 @@ pub enum NodeError {
     #[cfg(feature = "serve")]
     #[error("error[C070]: {0}")]
     Auth(#[from] AuthOptionsError),
-    /// The cluster does not take this node in.
+    /// The cluster refuses to let this node join.
     #[error("error[C063]: this node cannot join: {why}")]
     Join {
         /// Why.
@@ -70,7 +70,7 @@ pub enum NodeError {
     Io {
         /// What was tried.
         what: String,
-        /// The operating system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
 }

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// Refuses a directory whose state is gone: what was executed is not in the log any more.
+/// Refuses a directory whose state is gone: what was applied is not in the log any more.
 pub(crate) fn check_state(dir: &DataDir, log_shortened: bool) -> Result<(), NodeError> {
     if !dir.lost_state(log_shortened) {
         return Ok(());
@@ -19,7 +19,7 @@ pub(crate) fn check_state(dir: &DataDir, log_shortened: bool) -> Result<(), Node
     Err(refused(&dir.state_file(), why))
 }
 
-/// Refuses a directory that lost what it was told when it joined: it would vote like a founder's.
+/// Refuses a directory that lost the record of its join: the node would vote as a founding member.
 pub(super) fn check_joined(dir: &mut DataDir, joined: bool) -> Result<(), NodeError> {
     if joined {
         return Ok(dir.note("joined", "kept")?);
@@ -36,8 +36,8 @@ fn refused(path: &Path, why: &str) -> NodeError {
     io(path.display().to_string())(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
 }
 
-/// Compares the system with the one that the directory was written by, or notes it down.
-/// Where configurations were changed since, `moved`, a difference is told and is no error.
+/// Compares the system with the one that wrote the directory, or records it. If configurations have changed since (`moved`), a difference
+/// is reported but is no error.
 pub(super) fn check_system(dir: &mut DataDir, options: &NodeOptions, moved: bool) -> Result<(), NodeError> {
     let path = dir.root().join("system");
     let wanted = describe(options);
@@ -115,7 +115,7 @@ fn describe(options: &NodeOptions) -> String {
     text
 }
 
-/// When the group was last known to live: as it was noted, or else when something was last written to the log, by the file system's word.
+/// When the group was last known to be alive: the noted time, or else the log's modification time.
 pub(crate) fn last_alive_ms(data_dir: &Path) -> Option<u64> {
     if let Some(noted) = std::fs::read_to_string(data_dir.join(ALIVE)).ok().and_then(|text| text.trim().parse().ok()) {
         return Some(noted);
@@ -125,17 +125,17 @@ pub(crate) fn last_alive_ms(data_dir: &Path) -> Option<u64> {
     u64::try_from(newest.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
-/// The note of when the group was last known to live. It stands until the group lives again: starts in vain, and what is done while no
-/// node runs, write to the log too.
+/// The note of when the group was last known to be alive. It stays until the group is alive again, since failed starts and offline tools
+/// write to the log too.
 const ALIVE: &str = "alive";
 
-/// Writes it down.
+/// Writes that note.
 pub(crate) fn note_last_alive(dir: &DataDir, wall_ms: u64) -> Result<(), NodeError> {
     let path = dir.root().join(ALIVE);
     write_whole(&path, format!("{wall_ms}\n").as_bytes()).map_err(io(format!("cannot write {}", path.display())))
 }
 
-/// The group lives: from now on the log tells.
+/// Removes the note: the group is alive, so the log's modification time counts again.
 pub(crate) fn forget_last_alive(dir: &DataDir) {
     let _ = std::fs::remove_file(dir.root().join(ALIVE));
 }

@@ -1,4 +1,4 @@
-//! Ids of clusters, members and groups, which follow from their names; and numbers that nobody can foresee.
+//! Ids of clusters, members and groups, which follow from their names; and unpredictable numbers.
 
 use concur_core::GroupId;
 

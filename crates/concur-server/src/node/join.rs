@@ -1,7 +1,7 @@
-//! Joining: a node without data asks the members that it was told of which cluster this is, and who is in.
+//! Joining: a node without data asks the given members for the cluster's id and membership.
 //!
-//! What it is told is kept in its data directory before it counts, with the note that this life of the disk began by joining: such a
-//! disk never votes where no configuration names it. A restart asks nobody.
+//! The node stores the answer in its data directory before it acts on it, and notes that this incarnation began by joining. Such a disk
+//! never votes unless a configuration names it. After a restart the node does not ask again.
 
 #[cfg(feature = "serve")]
 mod ask;
@@ -18,17 +18,15 @@ use std::path::Path;
 /// What a node that joins is told.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Joined {
-    /// The cluster.
     pub(crate) cluster: u64,
     /// The name with which it asked.
     pub(crate) asked: String,
-    /// Its name in it; another where it was added by its address alone.
+    /// Its name in the cluster, which differs if it was added by its address alone.
     pub(crate) name: String,
     /// The groups in which it is a member.
     pub(crate) groups: Vec<JoinedGroup>,
 }
 
-/// One of the groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JoinedGroup {
     pub(crate) id: GroupId,
@@ -41,7 +39,7 @@ wire_struct!(Joined { cluster, asked, name, groups });
 wire_struct!(JoinedGroup { id, namespace, per_key, configuration });
 
 impl Joined {
-    /// What was kept in a data directory.
+    /// Reads the stored answer from a data directory.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, NodeError> {
         let path = data_dir.join("joined");
         let cannot = io(format!(
@@ -56,7 +54,7 @@ impl Joined {
         read.map_err(cannot)
     }
 
-    /// Keeps it.
+    /// Stores the answer.
     pub(crate) fn write(&self, data_dir: &Path) -> std::io::Result<()> {
         write_checked(&data_dir.join("joined"), &self.to_bytes())
     }

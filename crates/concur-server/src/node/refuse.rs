@@ -1,8 +1,8 @@
 //! Keeps a node out of the data directory of an etcd.
 //!
-//! Such a directory holds no identity of ours, so a node would take it for a new one, serve an empty store beside etcd's files, and
-//! accept writes. The same happens one folder off, in `member` or in the folder that holds etcd's. Taking the data over is
-//! `concur import etcd`. A directory that has an identity already is its node's, whatever lies beside it.
+//! Such a directory holds no identity of ours, so a node would take it for a new one, serve an empty store beside etcd's files, and accept
+//! writes. The same happens one folder off, in `member` or in the folder that holds etcd's. `concur import etcd` imports the data. A
+//! directory that has an identity already is its node's, whatever lies beside it.
 
 use super::NodeError;
 use std::io::{Error, ErrorKind};
@@ -46,7 +46,7 @@ impl NodeError {
 /// The etcd's data directory that a path is, lies in, or holds.
 fn etcd_near(data_dir: &Path) -> Option<PathBuf> {
     let absolute = std::path::absolute(data_dir).ok()?;
-    // Links are followed as far as there is something.
+    // Resolves links in the part of the path that exists.
     let there = absolute.ancestors().find_map(|path| path.canonicalize().ok())?;
     if let Some(found) = there.ancestors().find(|path| is_etcd(path)) {
         return Some(found.to_owned());
@@ -64,7 +64,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn etcd_directory_is_refused_from_above_and_below_and_nothing_else_is() {
+    fn etcd_directory_is_refused_from_above_and_below() {
         let scratch = std::env::temp_dir().join(format!("concur-refuse-etcd-{}", std::process::id()));
         let etcd = scratch.join("all/default.etcd");
         fs::create_dir_all(etcd.join("member/snap")).unwrap();

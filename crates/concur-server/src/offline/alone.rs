@@ -1,9 +1,8 @@
-//! The last resort for a group that has lost its quorum for good: one node's state becomes the whole of it.
+//! The last resort for a group that has lost its quorum for good: one node becomes its only member.
 //!
-//! What its log holds beyond the state that is kept is executed first. In a total order that is everything which this node ever
-//! accepted, whether or not it was acknowledged, since the lost members can no longer say; in a partial order, what it knows to be
-//! decided. What others had acknowledged and this node never saw is gone; should any of them come back, they would go on with a history
-//! of their own.
+//! The node first applies what its log holds beyond the stored state. In a total order that is everything it ever accepted, acknowledged or
+//! not, since the lost members can no longer say; in a partial order, what it knows to be committed. Writes that others acknowledged and
+//! this node never saw are lost. If those members came back, they would go on with a history of their own.
 
 use super::{CACHE_BYTES, FORCED_EPOCHS, OfflineError};
 use crate::node::join::Joined;
@@ -21,29 +20,29 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long silence lasts, for a replica alone with its log, before it leads; and for how long it is left to it.
+/// The election timeout of the replica that applies its log alone, and how long it runs.
 const ELECTION: Duration = Duration::from_secs(1);
 const LEFT_TO_IT: Duration = Duration::from_secs(10);
 
 type Image = Vec<(Bytes, Bytes)>;
 
-/// What was made of one group.
+/// The result for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forced {
     /// The group.
     pub group: GroupId,
-    /// Who was in.
+    /// The old configuration.
     pub before: Configuration,
-    /// Who is.
+    /// The new configuration.
     pub after: Configuration,
     /// The revision at which its store goes on.
     pub revision: i64,
-    /// The revision of the state that was kept, before the log was executed.
+    /// The revision of the state that was kept, before the log was applied.
     pub kept_revision: i64,
 }
 
-/// Makes the node whose directory this is the only member of each of its groups. Nothing is decided, nothing asked of anybody.
-/// `strategies` finds the protocols that its groups may go by.
+/// Makes the node whose directory this is the only member of each of its groups. It contacts no other member. `strategies` finds the
+/// protocols that its groups may use.
 pub fn go_on_alone(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>) -> Result<Vec<Forced>, OfflineError> {
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
@@ -76,7 +75,7 @@ pub fn go_on_alone(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>) ->
     if all.is_empty() { Err(OfflineError::Nothing { path: data_dir.to_owned() }) } else { Ok(all) }
 }
 
-/// Puts a state in the place of what the engine holds; the last of the changed entries is the mark.
+/// Installs a snapshot in place of what the engine holds; the last of the changed entries is the mark.
 fn install(engine: &mut RedbEngine, group: GroupId, image: Image, changed: Image) -> Result<(), EngineError> {
     let mark = changed.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
     engine.begin_install(group)?;
@@ -104,14 +103,14 @@ fn kind(image: &[(Bytes, Bytes)]) -> Result<(concur_kv::Ordering, i64), Corrupt>
 /// The node that is left, in one group.
 struct Survivor<'a> {
     identity: &'a Identity,
-    /// Whether this life of its disk began by joining.
+    /// Whether this incarnation of its disk began by joining.
     joins: bool,
     group: GroupId,
     strategies: fn(&str) -> Option<Strategy>,
 }
 
 impl Survivor<'_> {
-    /// The state with what the log holds beyond it.
+    /// Applies the log's records to the stored state.
     fn execute(&self, image: Image, records: Vec<Bytes>) -> Result<Image, Corrupt> {
         let configuration = configuration_of(&image)?.ok_or_else(|| Corrupt::new("the state does not say who is in"))?;
         let strategy = (self.strategies)(&configuration.strategy)
@@ -173,7 +172,7 @@ impl Survivor<'_> {
         for member in &mut next.members {
             (member.role, member.weight, member.incarnation) = (Role::Voter, 1, self.identity.incarnation);
         }
-        // A term for each epoch that is passed over: what clients are shown does not fall.
+        // One term for each skipped epoch, so that the term that clients see never falls.
         next.term_base = before.term_base + FORCED_EPOCHS;
         (next.counts, next.first, next.asked, next.chosen, next.history) = (None, None, next.epoch, false, next.epoch);
         next

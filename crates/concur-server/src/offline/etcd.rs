@@ -1,7 +1,7 @@
-//! A cluster that begins from etcd's file: the way in.
+//! Restores a cluster from etcd's file.
 //!
-//! The store goes on at the next revision, in an epoch of its own. Its leases' clock begins when the new cluster first leads: what was
-//! left of a lease in the file is left of it then.
+//! The store goes on at the next revision, in an epoch of its own. Its leases' clock begins when the new cluster first leads: each lease
+//! then has the remaining time that it had in the file.
 
 use super::snapshot::PART_BYTES;
 use super::{EtcdSummary, FORCED_EPOCHS, FileError, FileOptions, OfflineError};
@@ -28,7 +28,7 @@ pub(super) fn examine(path: &Path, file: File, options: FileOptions) -> Result<E
     file::examine(file, options).map_err(|error| OfflineError::Etcd { path: path.to_owned(), error })
 }
 
-/// Puts the store of a file into a group that begins with these members. Leases have what is left of them from `logged_ms` on.
+/// Puts the store of a file into a group that begins with these members. The remaining time of leases counts from `logged_ms` on.
 pub(super) fn install(
     engine: &mut RedbEngine,
     group: GroupId,

@@ -1,9 +1,8 @@
-//! Takes over the store of an etcd that is stopped, from the data directories of its members.
+//! Imports the store of a stopped etcd from the data directories of its members.
 //!
-//! Members stop at different entries, so they are compared: of a majority of directories the log that ends highest (by term, then index)
-//! holds everything that was acknowledged, and the database that applied most of it is taken. Entries beyond that database are not
-//! replayed. If one of them changes the store, and may have been acknowledged, the import is refused: an etcd that starts once
-//! applies them itself.
+//! Members stop at different entries, so the import compares them. Among a majority of directories, the log that ends highest (by term,
+//! then index) holds every acknowledged entry. The import takes the database that applied most of that log, and does not replay the entries
+//! beyond it. If one of those changes the store and may have been acknowledged, it refuses: starting etcd once applies them.
 //!
 //! An entry was acknowledged only if a majority of the voters had it in their logs. So one that a majority is seen to lack may be left out.
 
@@ -11,7 +10,7 @@ use crate::etcd::file::{Directory, DirectoryError, Effect};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// Which member's database is taken, and what speaks for it.
+/// The member whose database is imported, and the evidence for that choice.
 #[derive(Debug)]
 pub struct EtcdChoice {
     /// The data directory that is taken.
@@ -28,7 +27,7 @@ pub struct EtcdChoice {
     _held: Vec<Directory>,
 }
 
-/// How far one member came.
+/// The end of one member's log, and its applied index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdMember {
     /// Its data directory.
@@ -43,7 +42,7 @@ pub struct EtcdMember {
     pub applied: u64,
 }
 
-/// Why the store of an etcd is not taken over. Each says what to do.
+/// Why the store of an etcd is not imported. Each says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdImportError {
     /// A directory cannot be read.
@@ -52,22 +51,22 @@ pub enum EtcdImportError {
     /// Directories of several clusters.
     #[error("{} and {} belong to different clusters. Name the directories of one", first.display(), second.display())]
     OtherCluster {
-        /// One.
+        /// The first directory.
         first: PathBuf,
-        /// The other.
+        /// The second directory.
         second: PathBuf,
     },
     /// Two directories of one member.
     #[error("{} and {} are of one member ({name}). Name the one on which it ran last", first.display(), second.display())]
     Twice {
-        /// One.
+        /// The first directory.
         first: PathBuf,
-        /// The other.
+        /// The second directory.
         second: PathBuf,
         /// The member.
         name: String,
     },
-    /// Those that were not named may have acknowledged what these lack.
+    /// Members whose directories are missing may have acknowledged entries that these lack.
     #[error(
         "{given} of {voters} voting members' directories are here, and the others may have acknowledged writes that these lack. Name those of \
          {} members in one command (copies will do; the members are {names}), or say --accept-loss if they are gone", voters / 2 + 1
@@ -94,7 +93,7 @@ pub enum EtcdImportError {
         database: PathBuf,
         /// How many entries.
         entries: usize,
-        /// Whether etcd is so old that it must be told to note how far it came.
+        /// Whether etcd is so old that it must be told to record its applied index.
         lags: bool,
     },
 }

@@ -1,7 +1,7 @@
-//! Snapshot files: what one holds, and the data directory of a member of a cluster that begins from some.
+//! Inspects snapshot files, and restores a member's data directory from them.
 //!
-//! Every member of the new cluster is made from the same files. They come to the same identity, that of no cluster before, since it
-//! follows from what the files hold as well as from the members' names and the token.
+//! Every member of the new cluster is restored from the same files. All derive the same cluster id, which no earlier cluster had, since it
+//! follows from the files' contents as well as from the members' names and the token.
 
 use super::{CACHE_BYTES, EtcdSummary, FORCED_EPOCHS, FileOptions, OfflineError, etcd, order_word, refuse_etcd};
 use crate::node::error::io;
@@ -21,7 +21,7 @@ use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// One part of an installed state.
+/// The size of one part when a snapshot is installed.
 pub(super) const PART_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 256 << 10;
 
@@ -34,7 +34,7 @@ pub struct Summary {
     pub node: u64,
     /// The group.
     pub group: GroupId,
-    /// Who was in, and by which strategy.
+    /// The membership and the strategy.
     pub configuration: Configuration,
     /// How the store orders.
     pub order: &'static str,
@@ -102,14 +102,14 @@ impl Held {
     }
 }
 
-/// What was made of one namespace.
+/// The result for one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The namespace.
     pub namespace: String,
     /// What the snapshot held, if there was one; else the namespace begins empty.
     pub from: Option<Held>,
-    /// Who is in, in which epoch.
+    /// The new membership and its epoch.
     pub after: Configuration,
 }
 
@@ -280,7 +280,7 @@ fn holds_something(root: &Path) -> Result<bool, NodeError> {
     }
 }
 
-/// Where a directory is made before it has its name.
+/// The temporary path at which a directory is built.
 fn beside(root: &Path) -> PathBuf {
     let mut name = root.file_name().unwrap_or_default().to_owned();
     name.push(".restoring");

@@ -22,14 +22,14 @@ pub struct KeyChange {
     pub previous: Bytes,
 }
 
-/// What a watch tells.
+/// One response of a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// Changes, possibly none, after which everything up to a revision was told.
+    /// Changes, possibly none, after which everything up to a revision was sent.
     Changes(Vec<KeyChange>, u64),
     /// The history from the first revision of interest on is gone; this is the oldest that is left.
     Compacted(u64),
-    /// The watch is over for this reason, wherever it is asked for.
+    /// The watch ended for this reason, and would at any member.
     Ended(String),
     /// The watch is over here; another member may serve it.
     Elsewhere(String),
@@ -54,7 +54,7 @@ impl Events {
         Ok(Self { start, inlet })
     }
 
-    /// What comes next; nothing behind the end. The first says that the watch stands.
+    /// The next response; `None` after the end. The first confirms that the watch was created.
     pub async fn next(&mut self) -> Option<Told> {
         Some(match self.inlet.next().await? {
             Ok(response) => told(self.start, &response),

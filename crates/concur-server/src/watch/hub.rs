@@ -20,15 +20,15 @@ pub struct HubLimits {
     pub watchers_max: usize,
     /// Answers to a stream's own requests that wait for room in its queue; a stream that asks more without reading is ended.
     pub answers_max: usize,
-    /// Changes looked at in one slice of serving those behind.
+    /// How many changes one slice of serving lagging watchers examines.
     pub slice_changes_max: usize,
-    /// Revisions that one step may bring; if it brings more (a state was installed), watchers are served from the history.
+    /// Revisions that one step may bring; if it brings more (a snapshot was installed), watchers are served from the history.
     pub step_revisions_max: i64,
     /// About how large a response is that holds several revisions.
     pub response_bytes: usize,
-    /// How large a response of one revision may be before it is sent in fragments to whoever takes them.
+    /// How large a response of one revision may be before it is sent in fragments to watchers that accept them.
     pub fragment_bytes: usize,
-    /// How often a watcher that asked for it is told the revision when nothing happens.
+    /// The interval of progress notifications for idle watchers that asked for them.
     pub notify_interval: Duration,
     /// How long no leader may be known before streams that need one end.
     pub leaderless_time_max: Duration,
@@ -63,14 +63,14 @@ pub struct Hub {
     limits: HubLimits,
     pulse: Arc<Pulse>,
     counts: Arc<Counts>,
-    /// Everything up to here was handed to the watchers that are not behind.
+    /// Everything up to here was handed to the watchers that have caught up.
     revision: Revision,
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<WatcherKey, Watcher>,
-    /// The watchers that are not behind.
+    /// The watchers that have caught up.
     index: Index,
     behind: BTreeSet<WatcherKey>,
-    /// Of those behind, the ones whose stream may have room.
+    /// The lagging watchers whose stream may have room.
     runnable: BTreeSet<WatcherKey>,
     /// Of these, the one served last.
     served_last: WatcherKey,
@@ -88,7 +88,7 @@ struct Stream {
     next_id: i64,
     /// Answers that found no room. While there are any, nothing else is pushed.
     answers: VecDeque<Response>,
-    /// Progress was asked for and not told yet.
+    /// A progress request waits for its answer.
     progress: bool,
 }
 
@@ -102,7 +102,7 @@ struct Watcher {
     prev_kv: bool,
     fragment: bool,
     notify: bool,
-    /// The first revision not sent. Of a watcher that is not behind, only meaningful if it lies in the future.
+    /// The first revision not sent. For a watcher that has caught up, only meaningful if it lies in the future.
     next: Revision,
     /// Whether anything was sent since the last look for notifications, and when that was.
     heard: Option<Instant>,
@@ -176,7 +176,7 @@ impl Hub {
         }
     }
 
-    /// Hands out what was executed since the last call, and serves a slice of those behind.
+    /// Hands out what was applied since the last call, and serves a slice of the lagging watchers.
     pub fn advance(&mut self, kv: &Kv) {
         let (from, to) = (self.revision.next(), kv.revision());
         if to >= from {
@@ -209,7 +209,7 @@ impl Hub {
         self.advance(kv);
     }
 
-    /// Whether [`Hub::advance`] has more to do at once: those behind have room, and the last slice was too small.
+    /// Whether [`Hub::advance`] has more to do at once: the lagging watchers have room, and the last slice was too small.
     pub fn is_unfinished(&self) -> bool {
         self.unfinished
     }
@@ -272,7 +272,7 @@ impl Hub {
             self.counts.behind.add(1);
         }
         self.watchers.insert(key, watcher);
-        // The answer may let go of progress that was asked for before: it must know that this watcher is behind.
+        // The answer may release a pending progress response, so this watcher must already count as lagging.
         self.answer(stream, id, Kind::Created);
         self.catch_up(kv);
     }
@@ -324,13 +324,13 @@ impl Hub {
         }
     }
 
-    /// That everything up to here was told, and whatever else is put into it.
+    /// A progress response, which also serves as the base of other responses.
     fn progress(&self) -> Response {
         let kind = Kind::Changes { changes: Vec::new(), more: false };
         Response { watch: NO_WATCH, revision: self.revision, term: self.pulse.term(), kind }
     }
 
-    /// Sends the answer to a request, behind those that wait.
+    /// Sends the answer to a request, after those that wait.
     fn answer(&mut self, stream: StreamId, watch: i64, kind: Kind) {
         let response = Response { watch, kind, ..self.progress() };
         let Some(open) = self.streams.get_mut(&stream) else { return };
@@ -385,7 +385,7 @@ impl Hub {
         }
     }
 
-    /// Everyone who is not behind, and does not wait for the future, is served from the history from here on.
+    /// Marks as lagging every watcher that had caught up and does not wait for a future revision: the history serves them from here on.
     fn leave_all_behind(&mut self) {
         let next = self.revision.next();
         for (&key, watcher) in &mut self.watchers {
@@ -398,7 +398,7 @@ impl Hub {
         self.index = Index::default();
     }
 
-    /// Serves one slice of those behind, beginning after the one served last.
+    /// Serves one slice of the lagging watchers, beginning after the one served last.
     fn catch_up(&mut self, kv: &Kv) {
         let mut left = self.limits.slice_changes_max;
         self.unfinished = false;
@@ -477,7 +477,7 @@ impl Hub {
         self.answer(stream, id, Kind::Compacted(compacted));
     }
 
-    /// Tells watchers that asked for it, and heard nothing for an interval, the revision up to which they heard everything.
+    /// Sends a progress notification to each watcher that asked for them and got nothing for an interval.
     fn notify(&mut self, now: Instant) {
         let interval = self.limits.notify_interval.max(NOTIFY_INTERVAL_MIN);
         let (progress, next) = (self.progress(), self.revision.next());

@@ -42,7 +42,7 @@ impl Interest {
     }
 }
 
-/// The key behind every key with this prefix, if there is one.
+/// The first key after every key with this prefix, if there is one.
 fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let keep = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
     let mut end = prefix[..=keep].to_vec();

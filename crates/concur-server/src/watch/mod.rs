@@ -1,11 +1,10 @@
-//! Who watches what, and how they are told.
+//! Watches: how the store's changes reach their watchers.
 //!
-//! One [`Hub`] stands beside the state of a namespace, on the node's thread. After every execution step the driver gives it
-//! the state ([`Hub::advance`]); it finds the watchers of what changed, shares each [`Change`] among all of them, and pushes
-//! responses into each stream's bounded [`queue`](Outlet). It never waits: a watcher whose stream has no room falls *behind*,
-//! leaves the index, and is served from the store's history in slices once there is room again; a watcher created in the past
-//! starts that way. When it has caught up it returns to the index. A watcher that falls behind what was compacted is
-//! cancelled with the compacted revision.
+//! One [`Hub`] runs beside the state of a namespace, on the node's thread. After every step that applies commands, the driver gives it the
+//! state ([`Hub::advance`]); it finds the watchers of what changed, shares each [`Change`] among all of them, and pushes responses into
+//! each stream's bounded [`queue`](Outlet). It never waits: a watcher whose stream has no room falls *behind*, leaves the index, and is
+//! served from the store's history in slices once there is room again; a watcher created in the past starts that way. When it has caught up
+//! it returns to the index. A watcher that falls behind what was compacted is cancelled with the compacted revision.
 //!
 //! Ids and the order of responses are etcd's: `created` comes before events, all events of one revision come in one
 //! response unless the watcher takes fragments, progress comes only when everything before it was sent.
@@ -27,7 +26,7 @@ use bytes::Bytes;
 use concur_kv::Asker;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-/// A number that goes up and down.
+/// A gauge: a number that goes up and down.
 #[derive(Debug, Default)]
 pub struct Level(AtomicI64);
 
@@ -36,7 +35,7 @@ impl Level {
         self.0.fetch_add(by, Ordering::Relaxed);
     }
 
-    /// Where it is.
+    /// The current value.
     pub fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -49,13 +48,13 @@ pub struct Counts {
     pub streams: Level,
     /// Watchers on them.
     pub watchers: Level,
-    /// Watchers that are behind.
+    /// Lagging watchers.
     pub behind: Level,
-    /// Changes told, ever.
+    /// Changes sent in total.
     pub told: AtomicU64,
 }
 
-/// One client's stream of watches, named once in a process.
+/// The id of one client's watch stream, unique in a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
@@ -79,24 +78,24 @@ pub struct WatchRequest {
 /// What a stream can ask.
 #[derive(Debug)]
 pub enum Ask {
-    /// To be known; the first thing a stream asks.
+    /// Registers the stream; always its first request.
     Open {
         /// Where its responses go.
         outlet: Outlet,
         /// Whether it must end when no leader is known.
         needs_leader: bool,
     },
-    /// To watch.
+    /// Creates a watch.
     Create(Create),
-    /// To watch no more.
+    /// Cancels a watch.
     Cancel(i64),
-    /// To be told how far everything was sent.
+    /// Asks up to which revision everything was sent.
     Progress,
-    /// To go on: there is room in its queue.
+    /// Reports that the stream's queue has room again.
     Room,
-    /// To be forgotten.
+    /// Removes the stream.
     Close,
-    /// To be ended so: what it sent cannot be read.
+    /// Ends the stream with this error, because its request cannot be read.
     Fail(Ended),
 }
 
@@ -109,7 +108,7 @@ pub struct Create {
     pub key: Bytes,
     /// As in a range: empty for one key, one zero byte for every key from the first on.
     pub range_end: Bytes,
-    /// The first revision of interest; 0: whatever comes.
+    /// The first revision of interest; 0: the next one.
     pub start: i64,
     /// Leave out what was put.
     pub no_put: bool,
@@ -119,10 +118,10 @@ pub struct Create {
     pub prev_kv: bool,
     /// Whether one revision may come in several responses.
     pub fragment: bool,
-    /// Whether to be told the revision now and then when nothing happens.
+    /// Whether to send progress notifications while nothing happens.
     pub notify: bool,
-    /// Who asks; judged when the watch begins, as in etcd, and not again.
+    /// The user. As in etcd, permissions are checked only when the watch begins.
     pub asker: Asker,
-    /// Why nobody could be found out to ask, if so.
+    /// Why authentication failed, if it did.
     pub refused: Option<String>,
 }

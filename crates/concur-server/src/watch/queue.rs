@@ -1,9 +1,8 @@
 //! The bounded queue between the hub and one stream.
 //!
-//! It is bounded twice, by responses and by bytes. The bounds are asked before a response is made ([`Outlet::has_room`]), so the
-//! parts of one response pass them together: what is queued exceeds a bound by one response at most.
-//! The reading end is the response stream of the call itself, so no task stands between. When it has drained what the hub could
-//! not add to, it says so.
+//! It is bounded twice, by responses and by bytes. The hub checks the bounds before it makes a response ([`Outlet::has_room`]), so the
+//! parts of one response pass them together: what is queued exceeds a bound by one response at most. The reading end is the response stream
+//! of the call itself, so no task stands between. If the hub found the queue full, the reading end tells it once the queue has drained.
 
 use std::pin::Pin;
 use std::sync::Arc;

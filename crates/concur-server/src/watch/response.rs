@@ -1,4 +1,4 @@
-//! What streams are told. A change is shared by all that it goes to, and so is what a front end makes of it.
+//! Responses to watch streams. All recipients of a change share it, and share the front end's encoding of it.
 
 use bytes::Bytes;
 use concur_kv::{KeyValue, KvError, Record, Revision};
@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 /// The watch of a response that concerns none, or all of a stream's.
 pub const NO_WATCH: i64 = -1;
 
-/// What a response takes beside its changes, about.
+/// The approximate size of a response without its changes.
 const HEAD_BYTES: usize = 32;
 
 /// A change of one key.
@@ -43,7 +43,7 @@ impl Change {
         self.previous.as_ref()
     }
 
-    /// The change in the one encoding that is shared, made for the first who asks.
+    /// The shared encoding of the change, which the first caller makes.
     pub fn encoded(&self, encode: impl FnOnce(&Self) -> Bytes) -> &Bytes {
         self.encoded.get_or_init(|| encode(self))
     }
@@ -54,14 +54,14 @@ impl Change {
     }
 }
 
-/// What a stream is told of one of its watches.
+/// A response about one watch of a stream.
 #[derive(Debug, Clone)]
 pub struct Response {
     /// The watch's id, or [`NO_WATCH`].
     pub watch: i64,
     /// The store's revision.
     pub revision: Revision,
-    /// The term of whoever leads.
+    /// The leader's term.
     pub term: u64,
     /// What happened.
     pub kind: Kind,
@@ -70,15 +70,15 @@ pub struct Response {
 /// What can happen to a watch.
 #[derive(Debug, Clone)]
 pub enum Kind {
-    /// It stands.
+    /// It was created.
     Created,
-    /// It does not stand.
+    /// It was refused.
     NotCreated(NotCreated),
-    /// It is over, as was asked for.
+    /// The client cancelled it.
     Cancelled,
     /// It is over: its next changes were compacted. This is the oldest revision that is left.
     Compacted(Revision),
-    /// Changes in their order; without any, that everything up to the revision was told.
+    /// Changes in their order; without any, that everything up to the revision was sent.
     Changes {
         /// The changes.
         changes: Vec<Arc<Change>>,
@@ -95,13 +95,13 @@ impl Response {
     }
 }
 
-/// Why a watch does not stand.
+/// Why a watch was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotCreated {
     /// There is no such revision.
     #[error("there is no such revision")]
     NoRevision,
-    /// Who asks may not read these keys.
+    /// The user may not read these keys.
     #[error("{0}")]
     Denied(KvError),
     /// The namespace keeps no common history.
@@ -116,7 +116,7 @@ pub enum NotCreated {
     /// There are too many watches.
     #[error("there are too many watches")]
     TooMany,
-    /// The front end could not find out who asks; in its words.
+    /// The front end could not authenticate the user; this is its message.
     #[error("{0}")]
     Unknown(String),
 }
@@ -133,12 +133,12 @@ pub enum Ended {
     /// There are too many streams, or this one asks more than it reads.
     #[error("too many requests wait")]
     TooMany,
-    /// What the stream sent cannot be read; as the front end that read it numbers and words it.
+    /// The stream's request cannot be read. The front end chooses code and message.
     #[error("{why}")]
     Unread {
-        /// The number.
+        /// The status code.
         code: i32,
-        /// The words.
+        /// The message.
         why: String,
     },
 }

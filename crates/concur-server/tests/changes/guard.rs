@@ -1,4 +1,4 @@
-//! Of users, and of what they may do.
+//! etcd's changes to users and permissions.
 
 use concur_proto::authpb;
 use concur_proto::etcdserverpb as pb;

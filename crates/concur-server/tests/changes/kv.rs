@@ -1,4 +1,4 @@
-//! Of keys: ranges, transactions, compaction, space.
+//! etcd's changes to keys: ranges, transactions, compaction, space.
 
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;

@@ -1,4 +1,4 @@
-//! Of leases.
+//! etcd's changes to leases.
 
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;

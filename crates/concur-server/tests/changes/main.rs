@@ -1,9 +1,9 @@
-//! What changed in etcd 3.6 and 3.7, and in the last of 3.5, that a client can see: a list, walked.
+//! Tests the client-visible changes of etcd 3.6, 3.7 and the late releases of 3.5, one by one.
 //!
 //! Each entry of `table` has a test of this folder, which asks over real gRPC and real HTTP, or names one elsewhere, or says why it
 //! cannot concern Concur. The page `docs/etcd-changes.md` is the list; with `CONCUR_TEST_WRITE=1` it is written anew.
 //!
-//! With `CONCUR_TEST_ETCD=PATH` the tests ask a real etcd instead, which must pass all of them: so the list is held to etcd itself.
+//! With `CONCUR_TEST_ETCD=PATH` the tests ask a real etcd instead, which must pass all of them: this checks the list against etcd itself.
 
 #[path = "../common/mod.rs"]
 mod common;

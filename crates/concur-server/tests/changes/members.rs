@@ -1,4 +1,4 @@
-//! Of members and of their upkeep.
+//! etcd's changes to membership and maintenance.
 
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;

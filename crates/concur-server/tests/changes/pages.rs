@@ -1,4 +1,4 @@
-//! Of what is there over plain HTTP: health, versions, JSON.
+//! etcd's changes to plain HTTP: health, versions, JSON.
 
 use std::time::Duration;
 
@@ -127,7 +127,7 @@ pub(crate) async fn watches_in_json() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let side = Side::start().await;
     for junk in ["]", "{\"create_request\":", "{\"create_request\":{\"key\":\"*\"}}", "{\"create_request\":null}"] {
-        // Whether and how it is answered differs; that it does no harm does not.
+        // The answer may differ or never come, but the request must do no harm.
         let _ = tokio::time::timeout(Duration::from_millis(300), side.page("POST", "/v3/watch", "", junk)).await;
     }
     let mut stream = tokio::net::TcpStream::connect(side.address).await.expect("a connection");

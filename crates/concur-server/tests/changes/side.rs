@@ -1,4 +1,4 @@
-//! What is asked: etcd's API as Concur serves it over a store; or, where `CONCUR_TEST_ETCD` names a program, a real etcd, to hold the list to it.
+//! The server under test: Concur's etcd front end over a store, or a real etcd if `CONCUR_TEST_ETCD` names the program.
 
 #[path = "../../../concur-cli/tests/common/ports.rs"]
 mod ports;
@@ -24,17 +24,17 @@ use tonic::{Code, Request, Status};
 
 use crate::common::{Node, Setup, users};
 
-/// How long anything may take that comes at all.
+/// The timeout for anything that is expected to arrive.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How a server differs from one that was started without a word.
+/// How a server differs from one with default options.
 #[derive(Default)]
 pub(crate) struct Wanted {
     /// Users `root`, `reader`, `writer` and `guest`, who show tokens; the two in between may read or write the key `k`.
     pub(crate) users: bool,
-    /// How often quiet watches are told; zero: as ever.
+    /// The interval of progress notifications; zero: the default.
     pub(crate) notify: Duration,
-    /// What the store may hold; zero: as ever.
+    /// What the store may hold; zero: the default.
     pub(crate) quota_bytes: u64,
 }
 
@@ -136,7 +136,7 @@ impl Side {
         auth.auth_enable(pb::AuthEnableRequest {}).await.expect("users are asked for");
     }
 
-    /// Concur's, if it is Concur: what no client can bring about in a single node is brought about there.
+    /// The node, if the server is Concur. Tests use it to cause what no client can cause in a single node.
     pub(crate) fn node(&self) -> Option<&Node> {
         self.node.as_ref()
     }
@@ -225,7 +225,7 @@ pub(crate) fn with<T>(message: T, token: &str) -> Request<T> {
     request
 }
 
-/// Checks that a call was refused so.
+/// Checks that a call was refused with this code and text.
 #[track_caller]
 pub(crate) fn is(result: Result<impl Sized, Status>, code: Code, text: &str) {
     let status = result.err().unwrap_or_else(|| panic!("not refused: {text}"));

@@ -6,7 +6,7 @@ use crate::{guard, kv, leases, members, pages, watch};
 
 /// One change.
 pub(crate) struct Change {
-    /// Where it is told of: a pull request, an issue or an advisory of etcd's repository; empty if only a release tells of it.
+    /// Its source: a pull request, an issue or an advisory of etcd's repository; empty if only a release mentions it.
     pub(crate) at: &'static str,
     /// Since which version; of those that came to several lines the last line's, where it is known.
     pub(crate) since: &'static str,
@@ -94,7 +94,7 @@ changes! {
     "3.6.11" "21667" Cluster "a member can be added while another is down, if there is a quorum" => not("the change needs a quorum of the voters before and after it; a member that is down does not matter");
     "3.6.6" "20874" Cluster "a member can be promoted through a follower, with auth enabled too" => not("the asked member checks the user; the leader does not check the forwarded change again");
     "3.6.0" "13377" Cluster "an option sets how many learners there may be" => not("there may be any number of learners; the option is accepted and ignored");
-    // Upkeep.
+    // Maintenance.
     "3.6.0" "13773" Maintenance "Status has the version of the storage" => here(members::tells_its_state);
     "3.6.0" "19471" Maintenance "Status says whether the cluster is being downgraded" => here(members::tells_its_state);
     "3.6.0" "17877" Maintenance "Status has the quota" => here(members::tells_its_state);
@@ -147,10 +147,10 @@ changes! {
     "3.7.0" "22024" HTTP "a listener does not start with a revoked certificate" => there("crates/concur-tls/tests/tls.rs" names_and_revoked_certificates_are_looked_at);
     "3.5.8" "15483" HTTP "the versions of TLS can be bounded" => there("crates/concur-cli/tests/etcd.rs" members_and_clients_speak_tls_and_plain_beside_it);
     "3.7.0" "19760" HTTP "clients can connect over Unix sockets" => not("`unix://PATH` and `unixs://PATH` are addresses like others");
-    // Numbers.
+    // Metrics.
     "3.6.0" "13371" Metrics "etcd_disk_defrag_inflight, etcd_debugging_server_alarms, etcd_server_range_duration_seconds, etcd_server_feature_enabled" => not("missing: grpc_server_* counts the calls; Status and the health check report alarms");
     "3.7.0" "21038" Metrics "etcd_server_request_duration_seconds, and how long streams of watches take to send" => not("missing: they describe the inside of etcd's server");
-    // What is of the program, the libraries, the tools.
+    // The program, the libraries and the tools.
     "3.6.0" "" Program "the flags of API version 2 and its proxy are removed" => there("crates/concur-cli/src/etcd/flags.rs" what_has_no_meaning_is_named_and_what_has_another_is_refused);
     "3.7.0" "19959" Program "flags that begin with `--experimental-` are removed" => there("crates/concur-cli/src/etcd/flags.rs" what_has_no_meaning_is_named_and_what_has_another_is_refused);
     "3.6.0" "13635" Program "members can find each other by a discovery service (`--discovery-*`)" => not("refused: list the members");

@@ -1,4 +1,4 @@
-//! Of watches.
+//! etcd's changes to watches.
 
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::side::{PATIENCE, Side, Wanted, bytes, delete, is, put};
 
-/// A stream of watches.
 pub(crate) struct Watches {
     asks: mpsc::Sender<pb::WatchRequest>,
     /// Opened in the background: a real etcd says nothing, not even that the stream is open, before it is asked something.
@@ -95,7 +94,7 @@ pub(crate) async fn hears_nothing_before_it_begins() {
     let create = pb::WatchCreateRequest { start_revision: 5, progress_notify: true, ..watch("a", "") };
     assert_eq!(watches.create(create).await.header.expect("a header").revision, 1);
     kv.put(put("a", "2")).await.expect("a put");
-    // Longer than it takes to tell a quiet watch.
+    // Longer than the interval of progress notifications.
     tokio::time::sleep(Duration::from_millis(300)).await;
     for n in 3..7 {
         kv.put(put("a", &n.to_string())).await.expect("a put");
@@ -116,7 +115,7 @@ pub(crate) async fn tells_progress_behind_the_events() {
     watches.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
     let (revisions, early) = watches.events(50).await;
     assert_eq!((revisions, early), ((2..52).collect(), false));
-    // A real etcd drops what is asked while a watcher is behind.
+    // A real etcd drops progress requests while a watcher lags.
     watches.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
     let told = watches.next().await;
     assert_eq!((told.watch_id, told.events.len(), told.header.expect("a header").revision), (-1, 0, 51));

@@ -43,7 +43,7 @@ pub struct Setup {
     pub serve: ServeLimits,
     pub handle: StoreLimits,
     pub auth: AuthOptions,
-    /// What was executed before anybody could ask.
+    /// Commands that are applied before the first request.
     pub seed: Vec<Command>,
 }
 

@@ -1,8 +1,8 @@
-//! The data directory of an etcd that is stopped: how far its database came, and what its log holds beyond.
+//! The data directory of a stopped etcd: what its database has applied, and what its log holds beyond that.
 //!
-//! The database is written behind the log, every 100 ms and when etcd stops. `consistent_index` in it is the last entry that it has
-//! applied. etcd 3.4 writes that number down only with a change of keys or users, so it may have applied more; of leases the database
-//! itself tells.
+//! etcd writes the database later than the log, every 100 ms and when etcd stops. `consistent_index` in it is the last entry that it has
+//! applied. etcd 3.4 writes that number down only with a change of keys or users, so it may have applied more; the database itself shows
+//! which lease entries it has applied.
 
 use super::log::{Effect, Entry, LogEnd, LogError, Position, read_end};
 use super::{LEASE, MEMBERS, META};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// Why a data directory of an etcd cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// It is something else.
+    /// It is not an etcd's data directory.
     #[error("{} is no data directory of an etcd: it has no {DATABASE}. Name the one that etcd was started with (--data-dir)", path.display())]
     Other {
         /// The directory.
@@ -32,7 +32,7 @@ pub enum DirectoryError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The operating system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// Its database cannot be read.
@@ -65,7 +65,6 @@ pub(crate) struct Directory {
     _held: File,
 }
 
-/// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) name: String,
@@ -81,7 +80,7 @@ impl Directory {
         }
         let io = |source| DirectoryError::Io { path: database.clone(), source };
         let file = File::open(&database).map_err(io)?;
-        // An etcd that runs holds it alone; one that starts waits until this one is closed.
+        // A running etcd holds the lock exclusively; a starting one waits until this file is closed.
         match file.try_lock_shared() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(DirectoryError::Running { path: path.to_owned() }),
@@ -101,7 +100,7 @@ impl Directory {
         at.index <= self.applied || found.is_ok_and(|found| self.log.beyond[found].at == at)
     }
 
-    /// Which entries of a log the database lacks, of those that change what is taken over.
+    /// The entries of a log that the database lacks and that change imported data.
     pub(crate) fn lacks<'e>(&self, entries: &'e [Entry]) -> Vec<&'e Entry> {
         let mut last_of_lease = BTreeMap::new();
         let mut lacking: Vec<&Entry> = Vec::new();
@@ -118,7 +117,7 @@ impl Directory {
     }
 }
 
-/// What a database says of how far it came, and of the cluster.
+/// The applied index and the membership that a database records.
 #[derive(Default)]
 struct Said {
     applied: u64,

@@ -1,21 +1,21 @@
 //! Reads the end of an etcd's write-ahead log: what it holds beyond what the database has applied.
 //!
-//! The log is a row of segments, `SEQUENCE-INDEX.wal` in hexadecimal, each of which says whose log it is. A record is a length
-//! (8 bytes, little-endian; the highest byte is the padding behind the record, with its top bit set if there is any) and a message:
-//! kind (1), checksum (2), data (3). Checksums are CRC-32C over the data of all records so far, and go on from segment to segment.
+//! The log is a sequence of segments, `SEQUENCE-INDEX.wal` in hexadecimal, each of which says whose log it is. A record is a length (8
+//! bytes, little-endian; the highest byte is the padding after the record, with its top bit set if there is any) and a message: kind (1),
+//! checksum (2), data (3). Checksums are CRC-32C over the data of all records so far, and go on from segment to segment.
 //!
 //! The last segment is longer than what was written, and ends in zeros. A crash can tear its last record; that one was never
 //! acknowledged. Damage anywhere else is an error.
 //!
-//! What is committed the log does not say reliably: etcd writes the commit index down with the next batch, after it has answered. So
-//! every entry counts that is in the log. Entries are not replayed; of each only is told what it would change.
+//! The log does not say reliably what is committed: etcd writes the commit index with the next batch, after it has answered. So every entry
+//! in the log counts. This module does not replay entries; it only reports what each would change.
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// No record is longer here. What clients may send to etcd is far smaller.
+/// The longest record that is accepted. What clients may send to etcd is far smaller.
 const RECORD_BYTES_MAX: u64 = 256 << 20;
 /// What a disk writes whole or not at all.
 const SECTOR_BYTES: u64 = 512;
@@ -29,10 +29,10 @@ pub enum LogError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// There is none.
+    /// There is no log.
     #[error("there is no log in {}. If etcd was started with --wal-dir, copy that directory there", path.display())]
     Missing {
         /// Where it should be.
@@ -50,7 +50,7 @@ pub enum LogError {
     },
 }
 
-/// A place in a log. The log that ends highest holds everything that was committed, of a majority of logs.
+/// A position in a log. Among a majority of logs, the one that ends highest holds every committed entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) term: u64,
@@ -67,11 +67,11 @@ pub(crate) struct Entry {
 /// What an entry changes, as far as it can be told without replaying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Nothing that is taken over.
+    /// Nothing that is imported.
     Nothing,
-    /// A lease is there.
+    /// Grants a lease.
     Granted(i64),
-    /// A lease is gone.
+    /// Revokes a lease.
     Revoked(i64),
     /// A member votes.
     Votes(u64),
@@ -90,7 +90,7 @@ pub(crate) struct LogEnd {
     pub(crate) member: u64,
     pub(crate) cluster: u64,
     pub(crate) last: Position,
-    /// The entries behind the applied one, in order.
+    /// The entries after the applied one, in order.
     pub(crate) beyond: Vec<Entry>,
 }
 
@@ -136,7 +136,6 @@ fn segment_name(name: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(sequence, 16).ok()?, u64::from_str_radix(index, 16).ok()?))
 }
 
-/// A segment that is read.
 struct Segment<'a> {
     path: &'a Path,
     file: BufReader<File>,
@@ -192,7 +191,7 @@ impl<'a> Segment<'a> {
             return self.torn_if(torn, "a record that cannot be read");
         };
         if record.kind == CHECKSUM {
-            // The first segment that is read goes on from one that is not.
+            // The first segment's checksum continues from a segment that is not read.
             if *sum != 0 && *sum != expected {
                 return Err(self.damaged("it does not go on where the segment before it ends"));
             }
@@ -242,7 +241,7 @@ fn read_record(bytes: &[u8]) -> Option<(Record, u32)> {
 }
 
 impl LogEnd {
-    /// Goes on by a record; nothing if it cannot be read.
+    /// Takes in one record; `None` if it is malformed.
     fn take(&mut self, record: &Record, applied: u64) -> Option<()> {
         match record.kind {
             METADATA => each_field(&record.data, |field| match field {
@@ -271,7 +270,7 @@ impl LogEnd {
                     (2, Value::Number(term)) => at.term = term,
                     _ => {}
                 })?;
-                // One that a leader sent takes the place of the log, and perhaps not yet of the database.
+                // A leader's snapshot replaces the log, but may not have replaced the database yet.
                 if at.index > self.last.index {
                     self.last = at;
                     self.beyond.clear();
@@ -304,7 +303,7 @@ fn read_entry(bytes: &[u8]) -> Option<(Position, Effect)> {
     Some((at, effect.unwrap_or(Effect::Store)))
 }
 
-/// What an `InternalRaftRequest` changes, or a request of the v2 API, whose keys are not taken over.
+/// What an `InternalRaftRequest` changes, or a request of the v2 API, whose keys are not imported.
 fn effect_of_request(bytes: &[u8]) -> Option<Effect> {
     let (mut effect, mut is_v2) = (Effect::Nothing, false);
     each_field(bytes, |(number, value)| {
@@ -316,7 +315,7 @@ fn effect_of_request(bytes: &[u8]) -> Option<Effect> {
             }
             // Who asks, and reads: of keys, and of users and roles.
             (1 | 100 | 3 | 1013 | 1102 | 1106 | 1107 | 1202, _) => Effect::Nothing,
-            // Without a compaction more is kept, and without what is left of a lease it has its whole time again.
+            // A skipped compaction only keeps more history, and a skipped lease checkpoint gives the lease its whole time again.
             (7 | 11, _) => Effect::Nothing,
             // A password that was checked; the cluster's version and its members' addresses.
             (1012 | 1300..=1302 | 9900, _) => Effect::Nothing,
@@ -349,7 +348,7 @@ enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Tells the fields of a message of Protocol Buffers; nothing if it is none.
+/// Calls `tell` with each field of a Protocol Buffers message; `None` if it is malformed.
 fn each_field<'a>(mut bytes: &'a [u8], mut tell: impl FnMut((u32, Value<'a>))) -> Option<()> {
     while !bytes.is_empty() {
         let (number, kind) = decode_key(&mut bytes).ok()?;

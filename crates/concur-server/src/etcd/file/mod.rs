@@ -1,4 +1,4 @@
-//! A store in etcd's own file: the bbolt database with etcd's buckets that its snapshots are. The way in from etcd, and the way out.
+//! etcd's snapshot format: a bbolt database with etcd's buckets. Concur reads it to move in from etcd, and writes it to move out.
 //!
 //! | bucket | keys and values |
 //! | --- | --- |
@@ -6,13 +6,13 @@
 //! | `lease` | an id (8 bytes): a `Lease` |
 //! | `meta` | `scheduledCompactRev`, `finishedCompactRev`: a revision; `consistent_index`, `term` (8 bytes), `confState` (JSON), `storageVersion` |
 //! | `alarm` | an `AlarmMember`: nothing |
-//! | `members`, `members_removed`, `cluster` | who was in, which a restored cluster forgets |
+//! | `members`, `members_removed`, `cluster` | the membership, which a restored cluster discards |
 //! | `auth`, `authUsers`, `authRoles` | whether it is enabled; users; roles |
 //!
 //! [`Export`] writes one from a view of the engine, [`examine`] and [`Import`] read one. Both keep the whole history since the last
-//! compaction: versions, deletions, create revisions, leases with what is left of them, alarms, users and roles.
+//! compaction: versions, deletions, create revisions, leases with their remaining time, alarms, users and roles.
 //!
-//! What is written names no version of the cluster and the storage of etcd 3.6, so that any etcd from 3.4 on takes it.
+//! An exported file names no cluster version, and the storage version of etcd 3.6, so that any etcd from 3.4 on accepts it.
 
 mod directory;
 mod log;
@@ -46,7 +46,7 @@ const CLUSTER: &[u8] = b"cluster";
 const SCHEDULED: &[u8] = b"scheduledCompactRev";
 const FINISHED: &[u8] = b"finishedCompactRev";
 
-/// Behind the revision of a deletion.
+/// Follows the revision of a deletion.
 const TOMBSTONE: u8 = b't';
 const REVISION_BYTES: usize = 17;
 

@@ -1,7 +1,7 @@
-//! Reads a store from etcd's file, wherever it comes from: nothing in it is believed before it is checked.
+//! Reads a store from etcd's file. The file is untrusted, so the reader checks everything in it.
 //!
-//! It is gone through twice: once to find out what it holds and which of it counts, once to make the entries of an image. Of each key
-//! is remembered which version is the last, and which the one that the compaction leaves: as much as the node will have in memory anyway.
+//! The reader makes two passes: one to find out what the file holds and what to keep, and one to make the entries of a snapshot. For each
+//! key it remembers the last version and the one that compaction leaves, which is no more than the node will hold in memory anyway.
 
 use super::{ALARM, AUTH, AUTH_ROLES, AUTH_USERS, FINISHED, KEY, LEASE, META, SCHEDULED, read_revision};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use prost::Message;
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Read, Seek, SeekFrom};
 
-/// Where a meta page of bbolt says what it is, and how.
+/// Where a meta page of bbolt has its magic number.
 const MAGIC_AT: usize = 16;
 const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
@@ -55,12 +55,13 @@ impl From<Corrupt> for FileError {
     }
 }
 
-/// How a file is taken.
+/// Options for reading a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FileOptions {
-    /// Not to compare the hash behind the file, or the want of one.
+    /// Skips checking the hash at the end of the file, which may then be missing.
     pub skip_hash: bool,
-    /// By how much the revision is raised, with everything before it compacted, so that no client sees a revision that it has seen otherwise.
+    /// By how much the revision is raised, with everything before it compacted, so that no client sees a revision that it has seen with
+    /// other contents.
     pub raise: u64,
 }
 
@@ -83,11 +84,11 @@ pub struct Summary {
     pub term: u64,
     /// Bytes of the database.
     pub bytes: u64,
-    /// Whether the SHA-256 behind it was compared.
+    /// Whether the SHA-256 after it was compared.
     pub hash_checked: bool,
     /// A hash of everything that is kept of it.
     pub hash: u64,
-    /// Users and roles, in the order of an image.
+    /// Users and roles, in the order of a snapshot.
     auth: Vec<PortableAuth>,
     alarms: Vec<Alarm>,
     granted: BTreeMap<LeaseId, Granted>,
@@ -168,7 +169,7 @@ impl<'a, R: Read + Seek> Import<'a, R> {
         Ok(Self { reader: Reader::open(file, summary.bytes)?, summary })
     }
 
-    /// Makes the entries of an image, in order. Leases have what is left of them from `from_ms` on, by the leases' clock.
+    /// Makes the entries of a snapshot, in order. The remaining time of leases counts from `from_ms` on, by the leases' clock.
     pub(crate) fn entries<E: From<FileError>>(
         mut self,
         from_ms: u64,
@@ -212,7 +213,7 @@ impl Summary {
         let compacted = Revision(self.compacted);
         let is_base = known.base == Some(at);
         let kept = at.0 >= compacted || (is_base && !version.deleted);
-        // A key whose lease is gone belongs to none: etcd goes on without, and a store here does not load with it.
+        // A key whose lease is gone gets no lease: etcd tolerates a dangling one, but this store would not load.
         if known.last == at && !self.granted.contains_key(&version.kv.lease) {
             version.kv.lease = LeaseId::NONE;
         }
@@ -232,7 +233,7 @@ fn read_meta<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Meta, FileError> 
     for entry in entries {
         let (key, value) = entry?;
         match &key[..] {
-            // One that is scheduled and not finished is as good as done: what it would remove is left out.
+            // A scheduled compaction counts as finished: the import skips what it would remove.
             SCHEDULED | FINISHED => {
                 let (revision, ..) = read_revision(&value).ok_or_else(|| damaged("what it says of its compaction"))?;
                 meta.compacted = meta.compacted.max(revision);
@@ -248,7 +249,7 @@ fn read_meta<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Meta, FileError> 
     Ok(meta)
 }
 
-/// Users, roles, and whether they count; nothing where there never were any.
+/// Users, roles, and whether auth is enabled; nothing where there never were any.
 fn read_auth<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Vec<PortableAuth>, FileError> {
     let (mut enabled, mut revision, mut entries) = (false, AuthRevision::FIRST, Vec::new());
     for entry in reader.bucket(AUTH)?.into_iter().flatten() {
@@ -342,7 +343,7 @@ fn look_through<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -
     Ok(())
 }
 
-/// Counts what is kept, and sees that no revision is missing behind the compacted one.
+/// Counts what is kept, and sees that no revision is missing after the compacted one.
 fn count<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> Result<(), FileError> {
     summary.keys = summary.known.values().filter(|known| known.exists).count() as u64;
     let (mut count, mut hash) = (0, summary.hash);

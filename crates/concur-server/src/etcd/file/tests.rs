@@ -1,4 +1,4 @@
-//! What a real etcd wrote is read, what is written reads the same, and damage is refused.
+//! Files of a real etcd import, exported files round-trip, and damaged files are refused.
 
 use super::*;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ fn taken() -> FileOptions {
     FileOptions::default()
 }
 
-/// The store that a file holds, and its image.
+/// The store that a file holds, and its snapshot.
 fn store(file: &[u8], options: FileOptions) -> Result<(Kv, Vec<(Bytes, Bytes)>), FileError> {
     let summary = examine(Cursor::new(file), options)?;
     let mut image = Vec::new();
@@ -93,7 +93,7 @@ fn a_store_goes_on_from_a_file_at_the_next_revision() {
 }
 
 #[test]
-fn what_is_written_reads_the_same() {
+fn exported_file_round_trips() {
     let (_, image) = store(REAL, taken()).unwrap();
     let file = written(image.iter().cloned());
     let (_, again) = store(&file, taken()).unwrap();
@@ -102,7 +102,7 @@ fn what_is_written_reads_the_same() {
 
 /// Deletions, transactions, a lease half spent, an alarm, a compaction that is not through.
 #[test]
-fn a_whole_history_goes_through_a_file() {
+fn whole_history_round_trips() {
     let mut kv = Kv::new(Config::default());
     let lease = LeaseId(-5);
     kv.execute(&Command::LeaseGrant { id: lease, ttl_s: 100 }, NOW_MS - 40_500);
@@ -186,7 +186,7 @@ fn file_of(buckets: &[Bucket<'_>]) -> Vec<u8> {
 }
 
 #[test]
-fn users_and_roles_go_through_a_file_and_count_as_before() {
+fn users_and_roles_round_trip_and_stay_in_force() {
     let mut kv = Kv::new(Config::default());
     let permission = Permission { access: Access::Read, key: "a".into(), range_end: Bytes::from_static(&[0]) };
     let change = |kv: &mut Kv, command| assert!(!matches!(kv.execute(&Command::Auth(command), 0), Reply::Refused(_)));
@@ -218,7 +218,7 @@ fn users_and_roles_go_through_a_file_and_count_as_before() {
 }
 
 #[test]
-fn what_cannot_be_kept_or_contradicts_itself_is_refused() {
+fn unsupported_or_inconsistent_files_are_refused() {
     let refused = |buckets: &[Bucket<'_>]| examine(Cursor::new(file_of(buckets)), taken()).unwrap_err().to_string();
     let empty: Bucket<'_> = (KEY, &[]);
     let (put, later) = (revision_key(Revision(2), 0), revision_key(Revision(4), 0));
@@ -245,7 +245,7 @@ fn what_cannot_be_kept_or_contradicts_itself_is_refused() {
     assert_eq!(kv.range(&RangeQuery { key: "k".into(), ..Default::default() }).unwrap().kvs[0].lease, LeaseId::NONE);
 }
 
-/// Whatever is changed in a file: it is refused, or a store that loads.
+/// After any change to a file, the import either refuses it or makes a store that loads.
 #[test]
 fn a_damaged_file_never_panics() {
     let mut number = 7u64;

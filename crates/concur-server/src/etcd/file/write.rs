@@ -1,6 +1,7 @@
 //! Writes a store, as the engine keeps it, into etcd's file.
 //!
-//! It goes through the state twice, as the file begins with what is known at its end; of the state it keeps the leases in memory.
+//! The writer makes two passes over the state, since the file begins with numbers that are known only at its end. It keeps the leases in
+//! memory.
 
 use super::{
     ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, FINISHED, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, SCHEDULED, TOMBSTONE, revision_key,
@@ -17,19 +18,18 @@ use prost::Message;
 use serde_json::json;
 use std::io::Write;
 
-/// The storage of etcd that is written: later ones read it, and earlier ones do not look.
+/// The storage version in the file: later releases of etcd read it, and earlier ones ignore it.
 pub(crate) const STORAGE_VERSION: &str = "3.6.0";
 
 /// What the file says of where it is from.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
-    /// Who was in.
     pub(crate) members: Vec<Member>,
     /// The leader's term.
     pub(crate) term: u64,
-    /// How much was executed.
+    /// The applied index.
     pub(crate) index: u64,
-    /// The time, by which leases have so much left.
+    /// The time from which the remaining time of leases is computed.
     pub(crate) now_ms: u64,
 }
 
@@ -66,7 +66,7 @@ impl Export {
         self.layout.bytes()
     }
 
-    /// Writes the database, and returns the hash that belongs behind it.
+    /// Writes the database, and returns the hash that belongs after it.
     pub(crate) fn write(&self, out: impl Write) -> Result<[u8; HASH_BYTES], ExportError> {
         let writer = Writer::new(Hashing::new(out), self.layout)?;
         let (_, hashing) = fill(writer, &self.view, &self.origin)?;
@@ -140,7 +140,7 @@ fn put_meta<W: Write>(writer: &mut Writer<W>, summary: &PortableSummary, origin:
     bucket.put(b"confState", state.to_string().as_bytes())?;
     bucket.put(b"consistent_index", &origin.index.to_be_bytes())?;
     if summary.compacted.0 > 0 {
-        // Where some is left to remove, etcd does that when it starts.
+        // etcd finishes an unfinished compaction when it starts.
         if !summary.compacting {
             bucket.put(FINISHED, &compacted)?;
         }
@@ -184,7 +184,7 @@ fn put_members<W: Write>(writer: &mut Writer<W>, origin: &Origin) -> Result<(), 
     writer.bucket(CLUSTER).finish()
 }
 
-/// Users, roles, and whether they count. The entries come in the order of their names.
+/// Users, roles, and whether auth is enabled. The entries come in the order of their names.
 fn put_auth<W: Write>(writer: &mut Writer<W>, entries: &[PortableAuth]) -> Result<(), BoltError> {
     let summary = entries.iter().find_map(|entry| match entry {
         PortableAuth::Summary { enabled, revision } => Some((*enabled, revision.0)),

@@ -4,7 +4,6 @@ use concur_core::Time;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The clocks of a node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     origin: Instant,

@@ -1,4 +1,4 @@
-//! One group on this node: its replica, who waits for what, and what stands beside it.
+//! One group on this node: its replica, the requests that wait for it, and its background tasks.
 
 use super::clock::{Clock, Nodes};
 use crate::handle::token::{TOKEN_LEVEL, TokenWaiter};
@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Requests taken from a queue at once.
 const ASKS_MAX: usize = 4096;
-/// How often what the replica says of itself is looked at, at least and at most.
+/// The shortest and the longest interval between two polls of the replica's status.
 const FACTS_AFTER: Duration = Duration::from_millis(2);
 const FACTS_WITHIN: Duration = Duration::from_millis(50);
 
@@ -31,19 +31,19 @@ pub(crate) enum Waiter<M> {
     Reply(oneshot::Sender<Answer>),
     /// A caller whose token goes on with the answer.
     Token(TokenWaiter),
-    /// Somebody who looks at the state.
+    /// A caller that reads the state in memory.
     Look(Look<M>),
-    /// Somebody who looks at the state where it is kept.
+    /// A caller that reads the state from the engine.
     Kept(oneshot::Sender<Kept>),
 }
 
-/// What somebody wants of the engine.
+/// A request to the engine.
 pub(crate) enum Wanted {
-    /// That it has everything executed so far; and whether that is all that was acknowledged.
+    /// Store everything applied so far. The flag says whether that includes every acknowledged write.
     Kept(oneshot::Sender<Kept>, bool),
-    /// That it has everything executed so far, to be read under this name for a peer.
+    /// Store everything applied so far, and open a view with this id for a peer's snapshot.
     View(u64),
-    /// That it gives unused space back.
+    /// Give unused space back.
     Compacted(oneshot::Sender<Result<(), DefragmentError>>),
 }
 
@@ -75,11 +75,11 @@ impl<M> Waiters<M> {
     }
 }
 
-/// What is known of who leads, looked at now and then.
+/// The leadership as of the last poll.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Facts {
     pub(crate) role: &'static str,
-    /// Who leads, or stands for it where nobody does.
+    /// The leader, or the voter that stands in for one.
     pub(crate) leader: Option<ReplicaId>,
     pub(crate) term: u64,
     pub(crate) executed: u64,
@@ -90,9 +90,9 @@ pub(crate) struct Facts {
     pub(crate) pending: u64,
     pub(crate) failed: u64,
     pub(crate) errors: Vec<String>,
-    /// Whom the log named last as the leader.
+    /// The leader that was last named in a log line.
     logged_leader: Option<ReplicaId>,
-    /// What the log said last that a preferred leader waits for.
+    /// The last logged reason why a preferred leader waits.
     logged_waits: Option<String>,
 }
 
@@ -136,7 +136,7 @@ impl Numbers {
     }
 }
 
-/// A replica, and who waits for it.
+/// A replica, and the requests that wait for it.
 pub(crate) struct LocalReplica<M> {
     pub(crate) id: GroupId,
     pub(crate) name: String,
@@ -145,16 +145,16 @@ pub(crate) struct LocalReplica<M> {
     pub(crate) numbers: Numbers,
     /// Where clients reach the members that said so.
     pub(crate) client_urls: BTreeMap<u64, Vec<String>>,
-    /// What members were started as that came in by their address alone.
+    /// The names under which members started that were added by address alone.
     pub(crate) names: BTreeMap<u64, String>,
     /// Whether members and strategy may change.
     pub(crate) dynamic: bool,
     pub(crate) facts: Facts,
     pub(crate) now: Instant,
-    /// Why commands that take space are refused, if they are.
+    /// Whether commands that take space are refused.
     pub(crate) full: bool,
     pub(crate) stopping: bool,
-    /// What the driver has to see to.
+    /// Requests that the driver must pass to the engine.
     pub(crate) wanted: Vec<Wanted>,
     waiters: Waiters<M>,
     /// Something was offered since the last step.
@@ -164,19 +164,19 @@ pub(crate) struct LocalReplica<M> {
 
 /// The background tasks of a group: what its state machine needs beside the replica.
 pub(crate) trait GroupTasks<M: StateMachine> {
-    /// Takes what is asked; answers whether anything was.
+    /// Takes pending requests; returns whether there were any.
     fn poll(&mut self, cx: &mut Context<'_>, local: &mut LocalReplica<M>) -> bool;
-    /// The state changed, or what is known of who leads.
+    /// The state or the known leader changed.
     fn stepped(&mut self, local: &mut LocalReplica<M>);
     /// Time passed: about ten times a second.
     fn tick(&mut self, local: &mut LocalReplica<M>, wall_ms: u64);
     /// Whether [`GroupTasks::stepped`] has more to do at once.
     fn is_unfinished(&self) -> bool;
-    /// Adds what it knows to what is told of the group.
+    /// Adds what the tasks know to the group's status.
     fn describe(&self, machine: &M, status: &mut GroupStatus);
     /// Whether a command may make the state larger. On a full disk only such are refused.
     fn takes_space(&self, command: &Bytes) -> bool;
-    /// Such are refused from now on, or are not any more.
+    /// Starts or stops refusing commands that make the state larger.
     fn refuses_growth(&self, refuses: bool);
     /// The node stops.
     fn close(&mut self);
@@ -210,13 +210,13 @@ impl<M: StateMachine> LocalReplica<M> {
         self.offer(Event::Request { token, request });
     }
 
-    /// Executes a command that nobody waits for.
+    /// Proposes a command that nobody waits for.
     pub(crate) fn propose(&mut self, body: Bytes) {
         let timeout = Duration::from_secs(5);
         self.request(Waiter::Nobody, Request::Command { session: None, body, timeout });
     }
 
-    /// Has the engine come to what is executed, behind a barrier if one can be had in time.
+    /// Has the engine store everything that is applied, after a read barrier if one completes in time.
     pub(crate) fn keep(&mut self, deadline: Instant, reply: oneshot::Sender<Kept>) {
         let timeout = self.left(deadline);
         let everything = Request::Read { consistency: Consistency::Strong, footprint: Footprint::Everything, query: None, timeout };
@@ -246,7 +246,7 @@ impl<M: StateMachine> LocalReplica<M> {
         self.replica.settings().config.voters()
     }
 
-    /// Everybody, as this node sees them.
+    /// All members, as this node sees them.
     fn member_status(&self, replica: &concur_replica::Status, nodes: &Nodes) -> Vec<MemberStatus> {
         let free = |name: &&String| replica.configuration.named(name).is_none();
         let status = |member: &concur_peers::Member| {
@@ -277,7 +277,7 @@ impl<M: StateMachine> LocalReplica<M> {
         (configuration.level >= TOKEN_LEVEL).then(|| Position { cluster, group, history, applied: self.replica.mark().frontier })
     }
 
-    /// What has to be asked of the replica so that the answer misses nothing that a token names.
+    /// The request to the replica whose answer includes everything that a token names.
     fn tokened(&self, token: &ReadToken, what: Tokened, timeout: Duration) -> Result<Request, TokenRefused> {
         let configuration = &self.replica.settings().configuration;
         let (cluster, history) = (self.numbers.cluster, configuration.history);
@@ -357,7 +357,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Takes what is asked of this group; answers whether anything was.
+    /// Takes this group's pending requests; returns whether there were any.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>, nodes: &Nodes) -> bool {
         let mut any = self.tasks.as_mut().is_some_and(|tasks| tasks.poll(cx, &mut self.local));
         let mut asked = std::mem::take(&mut self.asked);
@@ -419,7 +419,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Commands that make the state larger are refused from now on, or are not any more.
+    /// Starts or stops refusing commands that make the state larger.
     pub(crate) fn refuse_growth(&mut self, refuses: bool) {
         self.local.full = refuses;
         if let Some(tasks) = &self.tasks {
@@ -427,7 +427,6 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// How the group is.
     pub(crate) fn status(&mut self, nodes: &Nodes) -> GroupStatus {
         self.look_at_facts(nodes);
         let local = &self.local;
@@ -475,7 +474,7 @@ impl<M: StateMachine> Group<M> {
         self.local.offered = false;
         self.local.replica.step(clock.now(), clock.wall_ms(), &mut self.out);
         self.changed |= self.out.changed;
-        // What concerns one command only is left out: there are as many.
+        // Notes about a single instance are not logged: there is one for every command.
         for (note, _) in self.out.notes.iter().filter(|(_, instance)| instance.is_none()) {
             tracing::debug!(namespace = self.local.name, "{note}");
         }
@@ -532,7 +531,7 @@ impl<M: StateMachine> Group<M> {
         let leads = settings.strategy.traits.has_leader && status.role == "voter";
         let (leader, term) = match leads {
             true => (status.protocol.leader, term + status.protocol.ballot),
-            // Where nobody leads, and where it is not known who does, somebody stands for a leader.
+            // Where the protocol has no leader, or it is unknown who leads, a voter stands in for one.
             false => (stand_in(local, nodes, status.role), term + local.epoch().0 + 1),
         };
         local.facts.role = status.protocol.role;
@@ -554,7 +553,7 @@ impl<M: StateMachine> Group<M> {
     }
 }
 
-/// Tells whoever runs the node that commands are committed from now on, and by whom, or that they wait.
+/// Logs that the group commits commands, and under which leader, or that commands wait.
 fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &Nodes) {
     let settings = local.replica.settings();
     let (namespace, term) = (&local.name, local.facts.term);
@@ -585,7 +584,7 @@ fn stand_in<M: StateMachine>(local: &LocalReplica<M>, nodes: &Nodes, role: &str)
     let reached = local.numbers.among(nodes).with(config.me).intersection(config.voters());
     let first = local.replica.settings().configuration.first.filter(|&first| reached.contains(first));
     let enough = config.quorums.is_quorum(concur_core::Phase::Accept, reached) && role != "joining";
-    // Who does not vote reaches whoever does through any of them.
+    // A learner reaches the voters through any one of them.
     let found = enough || (role == "observer" && !reached.is_empty());
     found.then(|| first.or_else(|| reached.iter().next()))?
 }

@@ -1,7 +1,7 @@
-//! Who is in, for the node: whom it dials and accepts follows the configurations of its groups.
+//! Membership at the node: the configurations of its groups decide which peers it dials and accepts.
 //!
-//! A node that a configuration leaves out is dialled a while longer, so that it hears of it and hands over what waits. A node that is
-//! in no configuration of its groups any more answers for as long, and then stops by itself.
+//! Peers keep dialling a removed node for a while, so that it learns of its removal and hands over waiting requests. A node that all its
+//! groups have removed answers for the same time, and then stops by itself.
 
 use super::state::Driver;
 use crate::node::error::NodeError;
@@ -10,11 +10,11 @@ use concur_core::StateMachine;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long one who left answers, and how long the others still talk to it: until it has stopped.
+/// How long a removed node keeps answering, and how long the others keep talking to it: until it has stopped.
 const LEAVING: Duration = Duration::from_secs(20);
 const TALKED_TO: Duration = Duration::from_secs(30);
 
-/// How often somebody unknown is asked who is in.
+/// How often the node asks an unknown peer for the membership.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
 impl<M: StateMachine> Driver<M> {
@@ -43,7 +43,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    /// Somebody whom nobody here knows called. If it came in while this node was away it knows who is in by now.
+    /// An unknown peer called. If it joined while this node was away, it knows the current membership.
     pub(super) fn stranger(&mut self, address: String) {
         let membership = &mut self.membership;
         if membership.asked_at.is_none_or(|at| at.elapsed() >= ASK_AGAIN) {
@@ -52,8 +52,8 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// A member of the cluster told of configurations. Those that are later than what this node has come to are believed so far that
-    /// their members are talked to; what they decided the replica gets from them.
+    /// A member of the cluster sent its configurations. The node uses those that are later than its own only to connect to their members;
+    /// the replica gets the decisions from them.
     pub(super) fn told(&mut self, told: Told) {
         // Another cluster may share the address by now, and the name of a namespace.
         if told.cluster != self.parts.peers.cluster() {
@@ -117,7 +117,7 @@ impl<M: StateMachine> Driver<M> {
         self.parts.peers.keep(peers, listed);
     }
 
-    /// Lets go of those who left long ago, and sees whether this node is one of them.
+    /// Drops peers that were removed long ago, and checks whether this node is one of them.
     pub(super) fn look_at_membership(&mut self) {
         let now = Instant::now();
         if self.membership.left.values().any(|(_, since)| now.duration_since(*since) >= TALKED_TO) {

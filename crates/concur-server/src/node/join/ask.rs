@@ -1,4 +1,4 @@
-//! Asking the members of a cluster who is in.
+//! Asks the members of a cluster for its membership.
 
 use super::{Joined, JoinedGroup};
 use crate::node::error::{NodeError, io};
@@ -16,7 +16,7 @@ const ASKED_FOR: Duration = Duration::from_secs(30);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Who asks, and whom.
+/// The joining node, and the members that it asks.
 pub(crate) struct Asking<'a> {
     pub(crate) name: &'a str,
     pub(crate) token: &'a str,
@@ -29,14 +29,14 @@ pub(crate) struct Asking<'a> {
 }
 
 impl Joined {
-    /// Asks the members in turn until one takes this node in; who runs `concur member add` meanwhile is not too late. Must be called
+    /// Asks the members in turn until one accepts this node, so the operator may still run `concur member add` meanwhile. Must be called
     /// where no runtime runs.
     pub(crate) fn ask(asking: &Asking<'_>) -> Result<Self, NodeError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io("cannot start a runtime"))?;
         runtime.block_on(asking.ask())
     }
 
-    /// What a member told, if it can be joined with.
+    /// A member's answer, if it lets this node join.
     fn told(asking: &Asking<'_>, reply: ClusterReply) -> Result<Self, Refusal> {
         let malformed = || Refusal::Final("a member's answer could not be read: upgrade one of the two".into());
         let mut groups = Vec::new();
