@@ -46,7 +46,7 @@ impl Cluster {
         let members: Vec<Member> = (0..MEMBERS).map(|_| Member { client: free(), process: None }).collect();
         let mut file = format!(
             "[system]\ndecision_making = \"{strategy}\"\n[timeouts]\nheartbeat = \"60 ms\"\nelection = \"500 ms\"\n\
-             [limits]\ncheckpoint_bytes = \"128 KiB\"\nretained_bytes_max = \"64 KiB\"\n\
+             [limits]\nvalue_cache_bytes = \"1 KiB\"\ncheckpoint_bytes = \"128 KiB\"\nretained_bytes_max = \"64 KiB\"\n\
              [[namespace]]\nname = \"{PER_KEY}\"\norder = \"per-key\"\n"
         );
         for (i, member) in members.iter().enumerate() {

@@ -1,7 +1,8 @@
 //! The state machine that a group replicates.
 
-use crate::{Corrupt, Footprint};
+use crate::{Corrupt, Footprint, StoredImage};
 use bytes::Bytes;
+use std::sync::Arc;
 
 /// A program whose commands a group replicates: a key-value store, a counter, anything deterministic.
 ///
@@ -59,6 +60,10 @@ pub trait StateMachine: 'static {
         Box::new(Gathered(Vec::new()))
     }
 
+    /// Tells the machine where it can read its durable image, so that it need not hold all of it in memory. This holds for the present
+    /// state, until another one is loaded. The default ignores it.
+    fn stored_in(&mut self, _image: Arc<dyn StoredImage>) {}
+
     /// A hash of the whole state. Two replicas with equal applied frontiers have equal digests.
     fn digest(&self) -> u64;
 }
@@ -67,6 +72,9 @@ pub trait StateMachine: 'static {
 pub trait Loader<M> {
     /// Takes the next entries, in key order.
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt>;
+
+    /// Like [`StateMachine::stored_in`], for the state that is being loaded. The machine gets the same call after [`finish`](Self::finish).
+    fn stored_in(&mut self, _image: Arc<dyn StoredImage>) {}
 
     /// Replaces the machine's state by the loaded one. On an error it is unchanged.
     fn finish(self: Box<Self>, machine: &mut M) -> Result<(), Corrupt>;

@@ -6,7 +6,7 @@
 //! A version is removed if a newer one of its key is at or below the compacted revision, and a tombstone if it is below. A tombstone *at*
 //! the compacted revision stays, because a watch that starts there must see the delete.
 
-use crate::store::{Dirty, Store};
+use crate::store::Store;
 use crate::{Kv, KvError, Ordering, Record, Revision};
 
 /// How many changes of the log the compaction itself looks at.
@@ -45,13 +45,12 @@ impl Kv {
         if self.store.ordering == Ordering::Total {
             return Err(KvError::OrderedTotally);
         }
-        let deleted = |record: &Record| record.is_delete();
-        let gone: Vec<Record> = self.store.keys.values().map(|versions| &versions.latest).filter(|r| deleted(r)).cloned().collect();
-        for record in gone {
-            self.store.keys.remove(record.key());
-            self.store.floor = self.store.floor.max(record.revision());
-            self.store.forget(&record);
-            self.store.dirty.push(Dirty::Removed(record));
+        let deleted = self.store.keys.iter().filter(|(_, versions)| versions.latest.is_delete());
+        let gone: Vec<_> = deleted.map(|(key, versions)| (key.to_vec(), versions.latest)).collect();
+        for (key, version) in gone {
+            self.store.keys.remove(&key);
+            self.store.floor = self.store.floor.max(version.revision);
+            self.store.discard(&key, &version);
         }
         self.meta_dirty = true;
         Ok(self.store.revision)
@@ -71,17 +70,25 @@ impl Store {
     pub(crate) fn remove_compacted(&mut self, changes_max: usize) {
         for _ in 0..changes_max {
             let Some((revision, sub)) = self.cursor else { return };
-            let records = self.log.front().map_or(&[][..], |changes| changes.records());
-            // Entries carry their index: after a restart those that were looked at may be missing.
+            if revision < self.log_start && self.reread.is_empty() {
+                self.reread = self.reread(revision);
+            }
+            let records = self.reread.front().or(self.log.front()).map_or(&[][..], |changes| changes.records());
+            // A second compaction begins this revision again. What the first has removed of it is missing after a restart, and must count as
+            // little without one.
             let at = records.partition_point(|record| record.version_of().1 < sub);
-            if let Some(record) = records.get(at).cloned() {
+            if let Some(record) = records[at..].iter().find(|record| self.version_of(record).is_some()).cloned() {
                 self.cursor = Some((revision, record.version_of().1 + 1));
                 self.remove_before(&record);
             } else if revision < self.compacted {
-                self.log.pop_front();
+                if self.reread.pop_front().is_none() {
+                    self.log.pop_front();
+                    self.log_start = revision.next();
+                }
                 self.cursor = Some((revision.next(), 0));
             } else {
                 self.cursor = None;
+                self.reread.clear();
             }
         }
     }
@@ -92,18 +99,16 @@ impl Store {
         let bound = (revision, if below { sub } else { 0 });
         let key = record.key();
         while let Some(replaced) = self.keys.get_mut(key).and_then(|versions| versions.pop_before(bound)) {
-            self.forget(&replaced);
-            self.dirty.push(Dirty::Removed(replaced));
+            self.discard(key, &replaced);
         }
         if below && record.is_delete() {
             let gone = match self.keys.get_mut(key).and_then(|versions| versions.pop_before((revision, sub + 1))) {
-                Some(record) => Some(record),
+                Some(version) => Some(version),
                 None => self.keys.remove(key).map(|versions| versions.latest),
             };
             if let Some(gone) = gone {
-                debug_assert_eq!(&gone, record, "the tombstone is the oldest version left");
-                self.forget(&gone);
-                self.dirty.push(Dirty::Removed(gone));
+                assert_eq!(gone.place(), (revision, sub), "the tombstone is the oldest version left");
+                self.discard(key, &gone);
             }
         }
     }

@@ -16,18 +16,18 @@
 
 use crate::command::Alarm;
 use crate::hash::hash;
+use crate::index::Version;
 use crate::load::Loading;
+use crate::record::image_key;
 use crate::reply::HashAnswer;
-use crate::store::{Dirty, Store};
+use crate::store::{Dirty, Found, Store};
 use crate::{Config, Kv, KvError, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Change, Corrupt, Malformed, Reader, Wire, wire_enum};
 use std::collections::BTreeSet;
 
-pub(crate) const KEY: u8 = b'k';
 pub(crate) const LEASE: u8 = b'l';
 pub(crate) const META: u8 = b'm';
-pub(crate) const RECORD: u8 = b'r';
 
 /// What the image says of the store as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,15 +101,16 @@ pub fn image_summary(key: &[u8], value: &Bytes) -> Result<Option<(Ordering, Revi
 impl Kv {
     /// What changed in the durable image since the last call.
     pub fn changes(&mut self) -> Vec<Change> {
+        self.store.evict();
         let dirty = std::mem::take(&mut self.store.dirty);
         let mut changes = Vec::with_capacity(dirty.len() + self.leases.dirty.len() + usize::from(self.meta_dirty));
-        for entry in dirty {
-            let (record, kept) = match entry {
-                Dirty::Kept(record) => (record, true),
-                Dirty::Removed(record) => (record, false),
-            };
-            changes.push(Change { key: self.store.image_key(&record), value: kept.then(|| record.to_image()) });
-        }
+        changes.extend(dirty.into_iter().map(|entry| match entry {
+            Dirty::Kept(record) => {
+                let (key, value) = self.store.entry(&record);
+                Change { key, value: Some(value) }
+            }
+            Dirty::Removed(key) => Change { key: key.into(), value: None },
+        }));
         changes.extend(self.auth.take_changes());
         for id in std::mem::take(&mut self.leases.dirty) {
             let value = self.leases.by_id.get(&id).map(|lease| lease.terms.to_bytes());
@@ -123,10 +124,10 @@ impl Kv {
 
     /// The whole durable image, in key order.
     pub fn image(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
-        let entry = |record: &Record| (self.store.image_key(record), record.to_image());
+        let entry = |found| self.store.entry(&self.store.record(found));
         let (per_key, total) = match self.store.ordering {
-            Ordering::PerKey => (Some(self.store.keys.values().map(|versions| &versions.latest)), None),
-            Ordering::Total => (None, Some(self.store.records_by_revision())),
+            Ordering::PerKey => (Some(self.store.keys.iter().map(|(key, versions)| (key, &versions.latest))), None),
+            Ordering::Total => (None, Some(self.store.by_revision())),
         };
         let leases = self.leases.by_id.iter().map(|(&id, lease)| (lease_key(id), lease.terms.to_bytes()));
         let meta = (Bytes::from_static(&[META]), self.meta().to_bytes());
@@ -211,51 +212,32 @@ pub(crate) fn lease_id(bytes: &[u8]) -> Result<LeaseId, Corrupt> {
     Ok(LeaseId((u64::from_be_bytes(bytes) ^ 1 << 63) as i64))
 }
 
-pub(crate) fn record_key(revision: Revision, sub: u64) -> Bytes {
-    let mut key = vec![RECORD];
-    key.extend_from_slice(&revision.0.to_be_bytes());
-    key.extend_from_slice(&sub.to_be_bytes());
-    Bytes::from(key)
-}
-
 impl Store {
-    fn image_key(&self, record: &Record) -> Bytes {
+    fn entry(&self, record: &Record) -> (Bytes, Bytes) {
         let view = record.view();
-        let mut key = Vec::with_capacity(1 + view.key.len());
-        match self.ordering {
-            Ordering::PerKey => {
-                key.push(KEY);
-                key.extend_from_slice(view.key);
-            }
-            Ordering::Total => return record_key(view.revision, view.sub),
-        }
-        Bytes::from(key)
+        (image_key(self.ordering, view.key, (view.revision, view.sub)).into(), record.to_image())
     }
 
-    // The log already has the recent versions in order, but its first entry still names some that a compaction has removed.
-    fn records_by_revision(&self) -> impl Iterator<Item = &Record> {
-        let versions = self.keys.values().flat_map(|versions| versions.all()).map(|record| (record.version_of(), record));
-        let mut versions: Vec<_> = versions.collect();
-        versions.sort_unstable_by_key(|(version, _)| *version);
-        versions.into_iter().map(|(_, record)| record)
+    fn by_revision(&self) -> Vec<Found<'_>> {
+        let mut all: Vec<_> = self.keys.iter().flat_map(|(key, versions)| versions.all().map(move |version| (key, version))).collect();
+        all.sort_unstable_by_key(|(_, version)| version.place());
+        all
     }
 
     // Hashes what existed at the revision. That is the same before a compaction and after it; the versions that led there are not.
     fn hash_of_readable(&self, up_to: Revision) -> u64 {
-        let there = self.keys.values().filter_map(|versions| versions.at(up_to)).filter(|record| !record.is_delete());
-        there.fold(0, |sum, record| sum.wrapping_add(hash(record.bytes())))
+        self.range(&[], &[0], Some(up_to)).fold(0, |sum, (_, version)| sum.wrapping_add(version.hash))
     }
 
     // Versions that a compaction has yet to remove are left out: a hash must not tell how far that has come.
     fn hash_of_history(&self, up_to: Revision) -> u64 {
         let mut sum = 0u64;
-        for versions in self.keys.values() {
-            let base = versions.at(self.compacted.min(up_to)).map(Record::version_of);
-            for record in versions.all().take_while(|record| record.revision() <= up_to) {
-                let version = record.version_of();
-                let is_base = Some(version) == base && !record.is_delete();
-                if version.0 >= self.compacted || is_base {
-                    sum = sum.wrapping_add(hash(record.bytes()));
+        for (_, versions) in self.keys.iter() {
+            let base = versions.at(self.compacted.min(up_to)).map(Version::place);
+            for version in versions.all().take_while(|version| version.revision <= up_to) {
+                let is_base = Some(version.place()) == base && !version.is_delete();
+                if version.revision >= self.compacted || is_base {
+                    sum = sum.wrapping_add(version.hash);
                 }
             }
         }

@@ -5,9 +5,9 @@ use crate::check::{check, check_query};
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query, RangeQuery};
 use crate::lease::Leases;
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
-use crate::reply::{Answer, DeleteReply, PutReply, RangeAnswer, Reply, Status};
+use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
 use crate::store::Store;
-use crate::{Config, KvError, LeaseId, Ordering, compact};
+use crate::{Config, KvError, LazyRange, LeaseId, Ordering, compact};
 use std::collections::BTreeSet;
 
 /// The replicated key-value store.
@@ -42,6 +42,16 @@ impl Kv {
     /// The oldest revision that can be read; 0 or less if nothing was compacted.
     pub fn compacted(&self) -> Revision {
         self.store.compacted
+    }
+
+    /// Whether a compaction has versions left to remove. Each command removes some.
+    pub fn is_compacting(&self) -> bool {
+        self.store.cursor.is_some()
+    }
+
+    /// How many bytes of keys and values are in memory beside the index, as the quota counts them.
+    pub fn cached_bytes(&self) -> usize {
+        self.store.values.held_bytes
     }
 
     /// Executes a command at a logged time.
@@ -101,13 +111,15 @@ impl Kv {
         verdict.map_or_else(Answer::Refused, |()| self.answer(query))
     }
 
-    /// The first keys of a range in key order, at most `keys_max`, and whether there are more, if the account may read them. Ignores the
-    /// query's limit and order, and counts nothing.
-    pub fn range_part_as(&self, asker: &Asker, query: &RangeQuery, keys_max: usize) -> Result<RangeAnswer, KvError> {
+    /// A range, if the account may read it, without most of the values that are on the disk only.
+    ///
+    /// With `keys_max` it is a part: the first keys in key order, and whether there are more. That ignores the query's limit and order, and
+    /// counts nothing.
+    pub fn range_lazily_as(&self, asker: &Asker, query: &RangeQuery, keys_max: Option<usize>) -> Result<LazyRange, KvError> {
         if self.auth.is_enabled() {
             self.authorise_query(asker, &Query::Range(query.clone()))?;
         }
-        self.range_part(query, keys_max)
+        self.range_lazily(query, keys_max)
     }
 
     fn try_answer(&self, query: &Query) -> Result<Answer, KvError> {
@@ -158,12 +170,11 @@ impl Kv {
     // A transaction may delete a range and then put one of its keys with `ignore_value`. The value to keep is gone by then, so the key gets
     // an empty one.
     pub(crate) fn put_checked(&mut self, put: &Put) -> PutReply {
-        let before = if put.ignore_value || put.ignore_lease { self.store.live(&put.key).cloned() } else { None };
+        let before = if put.ignore_value || put.ignore_lease || put.prev_kv { self.store.live_record(&put.key) } else { None };
         let kept = before.as_ref().map(Record::view);
         let value = if put.ignore_value { kept.map_or(&[][..], |view| view.value) } else { &put.value };
         let lease = if put.ignore_lease { kept.map_or(LeaseId::NONE, |view| view.lease) } else { put.lease };
-        let before = self.store.write(&put.key, Some((value, lease)));
-        let lease_before = before.as_ref().map_or(LeaseId::NONE, |record| record.view().lease);
+        let lease_before = self.store.write(&put.key, Some((value, lease)));
         self.leases.attach(&put.key, lease_before, lease);
         let prev_kv = before.filter(|_| put.prev_kv).map(|record| record.key_value());
         PutReply { revision: self.written_at(), prev_kv }
@@ -181,18 +192,14 @@ impl Kv {
     }
 
     pub(crate) fn delete_range(&mut self, delete: &DeleteRange) -> DeleteReply {
-        let gone: Vec<Record> = self.store.range(&delete.key, &delete.range_end, None).cloned().collect();
-        for record in &gone {
-            self.delete(record);
+        let found = || self.store.range(&delete.key, &delete.range_end, None);
+        let prev_kvs = if delete.prev_kv { found().map(|found| self.store.record(found).key_value()).collect() } else { Vec::new() };
+        let gone: Vec<Box<[u8]>> = found().map(|(key, _)| key.into()).collect();
+        for key in &gone {
+            let lease = self.store.write(key, None);
+            self.leases.attach(key, lease, LeaseId::NONE);
         }
-        let prev_kvs = if delete.prev_kv { gone.iter().map(Record::key_value).collect() } else { Vec::new() };
         DeleteReply { revision: self.store.seen(), deleted: gone.len() as u64, prev_kvs }
-    }
-
-    pub(crate) fn delete(&mut self, record: &Record) {
-        let view = record.view();
-        self.store.write(view.key, None);
-        self.leases.attach(view.key, view.lease, LeaseId::NONE);
     }
 
     /// The revision of the write just made.

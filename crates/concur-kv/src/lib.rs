@@ -20,6 +20,9 @@
 //! A namespace has a total order, in which each write takes the next revision, or an order per key ([`Ordering::PerKey`]): each key counts
 //! its own changes, writes to different keys do not conflict, and there is no history.
 //!
+//! Keys are in memory. Values are too, until the store is told where its image is stored ([`concur_core::StateMachine::stored_in`]); from
+//! then on it keeps the latest, and reads the others from there.
+//!
 //! Users and roles are part of the state, like keys ([`Auth`]). A command carries the account that sent it, and the store checks its
 //! permissions when it applies the command.
 //!
@@ -35,6 +38,7 @@ mod error;
 mod footprint;
 mod hash;
 mod image;
+mod index;
 mod kv;
 mod lease;
 mod load;
@@ -47,6 +51,7 @@ mod reply;
 mod retention;
 mod store;
 mod txn;
+mod values;
 mod watch;
 
 pub use auth::*;
@@ -59,7 +64,9 @@ pub use image::image_summary;
 pub use kv::Kv;
 pub use lease::ttl_least_s;
 pub use portable::{Portable, PortableLease, PortableSummary, PortableVersion};
+pub use range::LazyRange;
 pub use record::{KeyValue, LeaseId, Record, Revision};
 pub use reply::*;
 pub use retention::{AutoCompaction, Retention};
+pub use values::StoredValue;
 pub use watch::RevisionChanges;

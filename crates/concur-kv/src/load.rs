@@ -4,12 +4,14 @@
 //! grow together.
 
 use crate::auth::AUTH;
-use crate::image::{KEY, LEASE, META, META_FORMAT, Meta, RECORD, lease_id};
+use crate::image::{LEASE, META, META_FORMAT, Meta, lease_id};
 use crate::lease::Terms;
+use crate::record::{KEY, RECORD};
 use crate::store::Changes;
 use crate::{Config, Kv, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
-use concur_core::{Corrupt, Loader, Wire};
+use concur_core::{Corrupt, Loader, StoredImage, Wire};
+use std::sync::Arc;
 
 /// A store that is being built.
 #[derive(Debug)]
@@ -20,13 +22,19 @@ pub(crate) struct Loading {
     before: Option<Bytes>,
     /// What the revision changed whose versions are coming.
     changed: Vec<Record>,
-    /// The versions with a lease. A later one may have taken the key from it.
-    leased: Vec<Record>,
+    /// Whether any version has a lease.
+    leased: bool,
 }
 
 impl Loader<Kv> for Loading {
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
-        entries.into_iter().try_for_each(|(key, value)| self.take(key, &value))
+        entries.into_iter().try_for_each(|(key, value)| self.take(key, &value))?;
+        self.kv.store.evict();
+        Ok(())
+    }
+
+    fn stored_in(&mut self, image: Arc<dyn StoredImage>) {
+        self.kv.store.values.stored = Some(image);
     }
 
     fn finish(self: Box<Self>, machine: &mut Kv) -> Result<(), Corrupt> {
@@ -39,7 +47,7 @@ impl Loader<Kv> for Loading {
 
 impl Loading {
     pub(crate) fn new(config: Config) -> Self {
-        Self { kv: Kv::new(config), meta: None, before: None, changed: Vec::new(), leased: Vec::new() }
+        Self { kv: Kv::new(config), meta: None, before: None, changed: Vec::new(), leased: false }
     }
 
     /// Takes the next entry.
@@ -72,6 +80,7 @@ impl Loading {
         alarms.clone_from(&meta.alarms);
         (leases.paused_ms, leases.agreed_ms) = (meta.paused_ms, meta.agreed_ms);
         (store.revision, store.compacted, store.cursor, store.floor) = (meta.revision, meta.compacted, meta.cursor, meta.floor);
+        store.log_start = store.log_first();
         self.meta = Some(meta);
         Ok(())
     }
@@ -90,9 +99,7 @@ impl Loading {
         if !is_own {
             return Err(Corrupt::new("image: a record under another's key"));
         }
-        if is_leased {
-            self.leased.push(record.clone());
-        }
+        self.leased |= is_leased;
         if self.kv.store.ordering == Ordering::Total {
             if self.meta.as_ref().is_none_or(|meta| revision > meta.revision) {
                 return Err(Corrupt::new("image: a record above the store's revision"));
@@ -102,14 +109,14 @@ impl Loading {
                 self.changed.push(record.clone());
             }
         }
-        self.kv.store.restore(record);
+        self.kv.store.restore(&record);
         Ok(())
     }
 
     /// Logs the revisions before this one: all their versions have come.
     fn log_before(&mut self, end: Revision) -> Result<(), Corrupt> {
         let store = &mut self.kv.store;
-        let first = store.log_first();
+        let first = store.log_start;
         for revision in (first.0 + store.log.len() as i64..end.0).map(Revision) {
             // Of the revision that a compaction has come to, all may be gone. At the compacted one there is nothing where a store came
             // from elsewhere: some do not keep a deletion there, and a revision that was raised past others is of no change.
@@ -132,15 +139,12 @@ impl Loading {
             self.log_before(meta.revision.next())?;
         }
         let Kv { store, leases, meta_dirty, .. } = &mut self.kv;
-        for record in &self.leased {
-            let view = record.view();
-            if store.keys.get(view.key).is_none_or(|versions| versions.latest != *record) {
-                continue;
-            }
-            if !leases.exists(view.lease) {
+        let keys = self.leased.then(|| store.range(&[], &[0], None)).into_iter().flatten();
+        for (key, version) in keys.filter(|(_, version)| version.lease != LeaseId::NONE) {
+            if !leases.exists(version.lease) {
                 return Err(Corrupt::new("image: a key of a lease that does not exist"));
             }
-            leases.attach(view.key, LeaseId::NONE, view.lease);
+            leases.attach(key, LeaseId::NONE, version.lease);
         }
         leases.dirty.clear();
         *meta_dirty = false;

@@ -6,7 +6,8 @@ use crate::load::Loading;
 use crate::reply::{Answer, Reply};
 use crate::{Kv, KvError};
 use bytes::Bytes;
-use concur_core::{At, Change, Corrupt, Footprint, Loader, StateMachine, Wire};
+use concur_core::{At, Change, Corrupt, Footprint, Loader, StateMachine, StoredImage, Wire};
+use std::sync::Arc;
 
 impl StateMachine for Kv {
     fn footprint(&self, command: &[u8]) -> Footprint {
@@ -71,6 +72,11 @@ impl StateMachine for Kv {
 
     fn loader(&self) -> Box<dyn Loader<Self>> {
         Box::new(Loading::new(self.config))
+    }
+
+    fn stored_in(&mut self, image: Arc<dyn StoredImage>) {
+        self.store.values.stored = Some(image);
+        self.store.evict();
     }
 
     fn digest(&self) -> u64 {

@@ -6,9 +6,9 @@
 
 use crate::auth::{AUTH, PortableAuth};
 use crate::command::Alarm;
-use crate::image::{LEASE, META, META_FORMAT, Meta, RECORD, lease_id, lease_key, record_key};
+use crate::image::{LEASE, META, META_FORMAT, Meta, lease_id, lease_key};
 use crate::lease::Terms;
-use crate::record::View;
+use crate::record::{RECORD, View, image_key};
 use crate::{KeyValue, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, Wire};
@@ -109,7 +109,7 @@ impl Portable {
                 let gone = View { deleted: true, create: Revision(0), version: 0, lease: LeaseId::NONE, value: &[], ..put };
                 let record = Record::new(if *deleted { gone } else { put }, &mut Vec::new());
                 Record::from_image(record.bytes())?;
-                Ok((record_key(kv.mod_revision, *sub), record.to_image()))
+                Ok((image_key(Ordering::Total, &kv.key, (kv.mod_revision, *sub)).into(), record.to_image()))
             }
         }
     }

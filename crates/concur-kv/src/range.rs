@@ -2,8 +2,33 @@
 
 use crate::check::check_range;
 use crate::command::{RangeQuery, SortOrder, SortTarget};
+use crate::index::Version;
 use crate::reply::RangeAnswer;
-use crate::{Kv, KvError, Ordering, Record, Revision};
+use crate::store::{Found, Store};
+use crate::{KeyValue, Kv, KvError, LeaseId, Ordering, Revision, StoredValue};
+use bytes::Bytes;
+use std::cmp::Reverse;
+
+/// How many bytes of a [`LazyRange`] are read from the disk at once.
+const EAGER_BYTES: usize = 64 << 10;
+
+/// The answer to a range, of which some values are still to be read. So an answer may be larger than memory.
+#[derive(Debug, Clone, Default)]
+pub struct LazyRange {
+    /// The answer, in which those values are empty.
+    pub answer: RangeAnswer,
+    /// Those values, in order, each with its place among the answer's keys.
+    pub stored: Vec<(usize, StoredValue)>,
+}
+
+impl LazyRange {
+    /// Appends the next part of the same range.
+    pub fn extend(&mut self, part: Self) {
+        self.stored.extend(part.stored.into_iter().map(|(at, value)| (self.answer.kvs.len() + at, value)));
+        self.answer.kvs.extend(part.answer.kvs);
+        self.answer.more = part.answer.more;
+    }
+}
 
 impl Kv {
     /// The keys of a range, at a revision.
@@ -13,20 +38,20 @@ impl Kv {
         Ok(self.range_in(query))
     }
 
-    /// The first keys of a range, and whether there are more.
-    pub(crate) fn range_part(&self, query: &RangeQuery, keys_max: usize) -> Result<RangeAnswer, KvError> {
+    /// See [`Kv::range_lazily_as`].
+    pub(crate) fn range_lazily(&self, query: &RangeQuery, keys_max: Option<usize>) -> Result<LazyRange, KvError> {
         check_range(query)?;
         self.check_readable(query.revision)?;
+        let Some(keys_max) = keys_max else { return Ok(self.select(query, EAGER_BYTES)) };
         let at = Some(query.revision).filter(|&at| at > Revision::CURRENT);
-        let mut records = self.store.range(&query.key, &query.range_end, at);
-        let key_value = if query.keys_only { Record::key_only } else { Record::key_value };
-        let kvs = records.by_ref().take(keys_max).map(key_value).collect();
-        Ok(RangeAnswer { revision: self.store.seen(), kvs, more: records.next().is_some(), count: 0 })
+        let mut keys = self.store.range(&query.key, &query.range_end, at);
+        let found = keys.by_ref().take(keys_max).collect();
+        Ok(self.fill(query, found, keys.next().is_some(), 0, EAGER_BYTES))
     }
 
     /// One key's current version, without the machinery of a range.
-    pub fn get(&self, key: &[u8]) -> Option<crate::KeyValue> {
-        self.store.live(key).map(Record::key_value)
+    pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
+        self.store.live_record(key).map(|record| record.key_value())
     }
 
     fn check_readable(&self, revision: Revision) -> Result<(), KvError> {
@@ -52,39 +77,61 @@ impl Kv {
 
     /// Executes a range that was checked.
     pub(crate) fn range_in(&self, query: &RangeQuery) -> RangeAnswer {
-        let revision = self.store.seen();
+        self.select(query, usize::MAX).answer
+    }
+
+    /// Finds the keys in the index.
+    fn select(&self, query: &RangeQuery, eager_bytes: usize) -> LazyRange {
         let at = Some(query.revision).filter(|&at| at > Revision::CURRENT);
         if query.count_only {
-            let count = self.store.count(&query.key, &query.range_end, at);
-            return RangeAnswer { revision, count, ..RangeAnswer::default() };
+            return self.fill(query, Vec::new(), false, self.store.count(&query.key, &query.range_end, at), 0);
         }
         let limit = usize::try_from(query.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
-        let records = self.store.range(&query.key, &query.range_end, at);
-        let mut found: Vec<&Record>;
+        let mut keys = self.store.range(&query.key, &query.range_end, at);
+        let mut found: Vec<Found<'_>>;
         let count;
         if query.is_in_default_order() && !query.is_filtered() {
             // One more than asked for tells whether there are more; the rest is only counted.
-            found = records.take(limit.saturating_add(1)).collect();
-            let is_all = found.len() <= limit;
-            count = if is_all { found.len() as u64 } else { self.store.count(&query.key, &query.range_end, at) };
-            if query.sort_target != SortTarget::Key {
-                query.sort(&mut found);
-            }
+            found = keys.by_ref().take(limit.saturating_add(1)).collect();
+            count = found.len() + keys.count();
         } else {
-            found = records.collect();
-            count = found.len() as u64;
-            found.retain(|record| query.passes(record));
-            query.sort(&mut found);
+            found = keys.collect();
+            count = found.len();
+            found.retain(|(_, version)| query.passes(version));
         }
+        query.sort(&self.store, &mut found);
         let more = found.len() > limit;
         found.truncate(limit);
-        let key_value = match query.sort_target {
-            _ if !query.keys_only => Record::key_value,
-            // To sort by values etcd reads the records whole.
-            SortTarget::Value => Record::without_value,
-            _ => Record::key_only,
+        self.fill(query, found, more, count as u64, eager_bytes)
+    }
+
+    /// Gives the keys their values. Beyond `eager_bytes` it leaves those that are not in memory for later.
+    fn fill(&self, query: &RangeQuery, found: Vec<Found<'_>>, more: bool, count: u64, eager_bytes: usize) -> LazyRange {
+        let (mut stored, mut bytes) = (Vec::new(), 0);
+        let key_value = |(at, (key, version)): (usize, Found<'_>)| {
+            let bare = |lease| KeyValue {
+                key: Bytes::copy_from_slice(key),
+                value: Bytes::new(),
+                create_revision: version.create,
+                mod_revision: version.revision,
+                version: version.version,
+                lease,
+            };
+            if query.keys_only {
+                // etcd answers from its index, which has no leases. To sort by values it reads the records whole.
+                return bare(if query.sort_target == SortTarget::Value { version.lease } else { LeaseId::NONE });
+            }
+            bytes += version.record_bytes();
+            if bytes > eager_bytes
+                && let Some(value) = self.store.values.deferred(key, version)
+            {
+                stored.push((at, value));
+                return bare(version.lease);
+            }
+            self.store.record((key, version)).key_value()
         };
-        RangeAnswer { revision, kvs: found.into_iter().map(key_value).collect(), more, count }
+        let kvs = found.into_iter().enumerate().map(key_value).collect();
+        LazyRange { answer: RangeAnswer { revision: self.store.seen(), kvs, more, count }, stored }
     }
 }
 
@@ -102,8 +149,7 @@ impl RangeQuery {
             .any(|&bound| bound != Revision::CURRENT)
     }
 
-    fn passes(&self, record: &Record) -> bool {
-        let view = record.view();
+    fn passes(&self, view: &Version) -> bool {
         let within = |value: Revision, min: Revision, max: Revision| {
             (min == Revision::CURRENT || value >= min) && (max == Revision::CURRENT || value <= max)
         };
@@ -112,20 +158,21 @@ impl RangeQuery {
     }
 
     // A target other than the key with no order means ascending. Equal ones stay in key order.
-    fn sort(&self, records: &mut [&Record]) {
-        let ascending = |a: &Record, b: &Record| {
-            let (a, b) = (a.view(), b.view());
-            match self.sort_target {
-                SortTarget::Key => a.key.cmp(b.key),
-                SortTarget::Version => a.version.cmp(&b.version),
-                SortTarget::Create => a.create.cmp(&b.create),
-                SortTarget::Mod => a.revision.cmp(&b.revision),
-                SortTarget::Value => a.value.cmp(b.value),
-            }
-        };
+    fn sort(&self, store: &Store, found: &mut [Found<'_>]) {
+        match self.sort_target {
+            SortTarget::Key if self.sort_order == SortOrder::Descend => found.reverse(),
+            SortTarget::Key => {}
+            SortTarget::Version => self.sort_by(found, |(_, version)| version.version),
+            SortTarget::Create => self.sort_by(found, |(_, version)| version.create.0),
+            SortTarget::Mod => self.sort_by(found, |(_, version)| version.revision.0),
+            SortTarget::Value => self.sort_by(found, |found| store.record(found).key_value().value),
+        }
+    }
+
+    fn sort_by<K: Ord>(&self, found: &mut [Found<'_>], target: impl Fn(Found<'_>) -> K) {
         match self.sort_order {
-            SortOrder::Descend => records.sort_by(|a, b| ascending(a, b).reverse()),
-            SortOrder::None | SortOrder::Ascend => records.sort_by(|a, b| ascending(a, b)),
+            SortOrder::Descend => found.sort_by_cached_key(|found| Reverse(target(*found))),
+            SortOrder::None | SortOrder::Ascend => found.sort_by_cached_key(|found| target(*found)),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! One version of one key.
 //!
-//! A [`Record`] is one allocation that holds the version *in its form on disk*. The index, the history, the durable image and watch events
+//! A [`Record`] is one allocation that holds the version *in its form on disk*. Memory, the history, the durable image and watch events
 //! share it, so nothing is encoded twice. The layout, with all numbers as varints: flags, revision, index within the revision; for a value
 //! also create revision, version, lease and the key's length; then the key and the value.
 //!
 //! A deletion is a record too (a tombstone): it has a key and a revision and nothing else.
 
+use crate::Ordering;
 use bytes::Bytes;
 use concur_core::wire::{Malformed, put_varint};
 use concur_core::{wire_newtype, wire_struct};
@@ -103,10 +104,16 @@ impl Record {
         Self(Arc::from(&scratch[..]))
     }
 
+    /// The length of the value in a record of this length, with these numbers before a key of this length.
+    pub(crate) fn value_bytes(record_bytes: usize, numbers: [i64; 5], key_bytes: usize) -> usize {
+        let varints = numbers.into_iter().chain([key_bytes as i64]).map(|number| (number as u64 | 1).ilog2() as usize / 7 + 1);
+        record_bytes - 1 - varints.sum::<usize>() - key_bytes
+    }
+
     /// Reads a record back from an image.
     pub(crate) fn from_image(bytes: &[u8]) -> Result<Self, Malformed> {
         let view = parse(bytes).ok_or(Malformed { what: "record" })?;
-        let sane = view.revision.0 > 0 && !view.key.is_empty();
+        let sane = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
         let live = view.create.0 > 0 && view.create <= view.revision && view.version > 0;
         if !sane || !(view.deleted || live) {
             return Err(Malformed { what: "record" });
@@ -145,7 +152,7 @@ impl Record {
 
     /// The revision of this version.
     pub fn revision(&self) -> Revision {
-        self.view().revision
+        self.version_of().0
     }
 
     /// Whether the key was deleted.
@@ -175,16 +182,6 @@ impl Record {
         }
     }
 
-    /// The same without the value, and without the lease: etcd answers from its index, which has neither.
-    pub(crate) fn key_only(&self) -> KeyValue {
-        KeyValue { value: Bytes::new(), lease: LeaseId::NONE, ..self.key_value() }
-    }
-
-    /// The same without the value.
-    pub(crate) fn without_value(&self) -> KeyValue {
-        KeyValue { value: Bytes::new(), ..self.key_value() }
-    }
-
     /// What it counts towards the quota: its bytes, and what the index takes for it.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.0.len() as u64 + RECORD_OVERHEAD_BYTES
@@ -193,6 +190,18 @@ impl Record {
 
 /// What a record takes in the index, as the quota counts it.
 pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 64;
+
+/// What the image's key of a record begins with, in an order per key and in a total order.
+pub(crate) const KEY: u8 = b'k';
+pub(crate) const RECORD: u8 = b'r';
+
+/// The key under which the image has a version of `key`.
+pub(crate) fn image_key(ordering: Ordering, key: &[u8], (revision, sub): (Revision, u64)) -> Vec<u8> {
+    match ordering {
+        Ordering::PerKey => [&[KEY], key].concat(),
+        Ordering::Total => [&[RECORD][..], &revision.0.to_be_bytes(), &sub.to_be_bytes()].concat(),
+    }
+}
 
 impl AsRef<[u8]> for Record {
     fn as_ref(&self) -> &[u8] {

@@ -1,7 +1,8 @@
 //! Keys, their versions, and the log of changes.
 //!
-//! The index is an ordered map from keys to their versions. The newest version is stored apart, since most keys have only one. Revisions
-//! are consecutive, so the log is a queue: entry *n* holds the changes of revision `first + n`. Index and log share the same [`Record`]s.
+//! The [`Index`] has every version that is kept, and [`Values`] their records. Revisions are consecutive, so the log is a queue: entry *n*
+//! holds the changes of revision `log_start + n`. It reaches as far back as records are in memory. The stored image has them in order of
+//! revision, so it serves as the log before that.
 //!
 //! A write goes straight into the index and belongs to the open revision until [`Store::commit`]. A transaction is checked before it
 //! writes, so nothing is ever undone. With an order per key there is no log, and only the newest version of each key, whose revision counts
@@ -9,12 +10,16 @@
 //!
 //! The store has no leases and refuses nothing.
 
-use crate::hash::hash;
-use crate::record::View;
+use crate::index::{Index, Version};
+use crate::record::{RECORD, View, image_key};
+use crate::values::{Values, verify};
 use crate::{LeaseId, Ordering, Record, Revision};
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use concur_core::{Corrupt, StateLost};
+use std::collections::VecDeque;
+use std::sync::OnceLock;
+
+/// About how much of the log is read from the stored image at once.
+const REREAD_BYTES: usize = 128 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Store {
@@ -27,9 +32,15 @@ pub(crate) struct Store {
     pub(crate) cursor: Option<(Revision, u64)>,
     /// With an order per key: a new key starts above this version.
     pub(crate) floor: Revision,
-    pub(crate) keys: BTreeMap<Box<[u8]>, Versions>,
-    /// What each revision changed, from [`Store::log_first`] on.
+    pub(crate) keys: Index,
+    pub(crate) values: Values,
+    /// What each revision changed, from `log_start` on.
     pub(crate) log: VecDeque<Changes>,
+    pub(crate) log_start: Revision,
+    /// The log from the cursor on, where that is before `log_start`.
+    pub(crate) reread: VecDeque<Changes>,
+    /// The log before `log_start`, in blocks, as far as [`Kv::history`](crate::Kv::history) has lent it out since the last command.
+    pub(crate) lent: OnceLock<Vec<OnceLock<Vec<Changes>>>>,
     /// What was written since [`Store::begin`].
     pub(crate) written: Vec<Record>,
     /// Where in `written` the open revision starts.
@@ -48,22 +59,15 @@ pub(crate) struct Store {
 #[derive(Debug)]
 pub(crate) enum Dirty {
     Kept(Record),
-    Removed(Record),
+    /// The entry under this key of the image.
+    Removed(Vec<u8>),
 }
 
-/// The versions of one key that are kept.
-#[derive(Debug)]
-pub(crate) struct Versions {
-    pub(crate) latest: Record,
-    older: Option<Box<Older>>,
-}
-
-/// In order of revision.
-#[derive(Debug)]
-struct Older(VecDeque<Record>);
+/// A key, and one of its versions.
+pub(crate) type Found<'a> = (&'a [u8], &'a Version);
 
 /// What one revision changed.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Changes {
     One(Record),
     Many(Box<[Record]>),
@@ -85,58 +89,6 @@ impl Changes {
     }
 }
 
-impl Versions {
-    pub(crate) fn new(record: Record) -> Self {
-        Self { latest: record, older: None }
-    }
-
-    pub(crate) fn push(&mut self, record: Record) {
-        let before = std::mem::replace(&mut self.latest, record);
-        self.older.get_or_insert_with(|| Box::new(Older(VecDeque::with_capacity(1)))).0.push_back(before);
-    }
-
-    /// The newest version that is not newer than `revision`.
-    pub(crate) fn at(&self, revision: Revision) -> Option<&Record> {
-        if self.latest.revision() <= revision {
-            return Some(&self.latest);
-        }
-        let older = &self.older.as_ref()?.0;
-        let newer_from = older.partition_point(|record| record.revision() <= revision);
-        older.get(newer_from.checked_sub(1)?)
-    }
-
-    /// Takes out the oldest version if it is older than `bound` and not the last one.
-    pub(crate) fn pop_before(&mut self, bound: (Revision, u64)) -> Option<Record> {
-        let older = &mut self.older.as_mut()?.0;
-        if older.front()?.version_of() >= bound {
-            return None;
-        }
-        let oldest = older.pop_front();
-        if older.is_empty() {
-            self.older = None;
-        }
-        oldest
-    }
-
-    /// All that are kept, oldest first.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Record> {
-        self.older.iter().flat_map(|older| &older.0).chain([&self.latest])
-    }
-}
-
-/// Where a range of keys starts and ends.
-type Span<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
-/// The keys from `key` on, below `range_end`: by etcd's rules, nothing for one key, `\0` for no end.
-pub(crate) fn span<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Span<'a>> {
-    match range_end {
-        [] => Some((Bound::Included(key), Bound::Included(key))),
-        [0] => Some((Bound::Included(key), Bound::Unbounded)),
-        end if key < end => Some((Bound::Included(key), Bound::Excluded(end))),
-        _ => None,
-    }
-}
-
 impl Store {
     pub(crate) fn new(ordering: Ordering) -> Self {
         let revision = match ordering {
@@ -149,8 +101,12 @@ impl Store {
             compacted: Revision(-1),
             cursor: None,
             floor: Revision(0),
-            keys: BTreeMap::new(),
+            keys: Index::new(),
+            values: Values::new(ordering),
             log: VecDeque::new(),
+            log_start: Revision::EMPTY.next(),
+            reread: VecDeque::new(),
+            lent: OnceLock::new(),
             written: Vec::new(),
             open: 0,
             dirty: Vec::new(),
@@ -161,7 +117,7 @@ impl Store {
         }
     }
 
-    /// The revision of the log's first entry.
+    /// The first revision whose changes are kept, in memory or not.
     pub(crate) fn log_first(&self) -> Revision {
         self.cursor.map_or(self.compacted.max(Revision::EMPTY.next()), |(revision, _)| revision)
     }
@@ -170,6 +126,7 @@ impl Store {
     pub(crate) fn begin(&mut self) {
         self.written.clear();
         self.open = 0;
+        self.lent.take();
     }
 
     /// Closes the open revision, if anything was written.
@@ -193,88 +150,152 @@ impl Store {
     }
 
     /// The key's version, if it exists.
-    pub(crate) fn live(&self, key: &[u8]) -> Option<&Record> {
-        self.keys.get(key).map(|versions| &versions.latest).filter(|record| !record.is_delete())
+    pub(crate) fn live(&self, key: &[u8]) -> Option<&Version> {
+        self.keys.get(key).map(|versions| &versions.latest).filter(|version| !version.is_delete())
+    }
+
+    /// The key's record, if it exists.
+    pub(crate) fn live_record(&self, key: &[u8]) -> Option<Record> {
+        self.live(key).map(|version| self.record((key, version)))
+    }
+
+    /// The record of a version. This may read the disk.
+    pub(crate) fn record(&self, (key, version): Found<'_>) -> Record {
+        self.values.record(key, version)
+    }
+
+    /// The version that a record stands for, unless a compaction has removed it.
+    pub(crate) fn version_of(&self, record: &Record) -> Option<&Version> {
+        self.keys.get(record.key())?.made_by(record.version_of())
     }
 
     /// The keys of a range that exist, in order; at a revision, or as they are.
-    pub(crate) fn range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8], at: Option<Revision>) -> impl Iterator<Item = &'a Record> {
-        span(key, range_end)
-            .into_iter()
-            .flat_map(|bounds| self.keys.range::<[u8], _>(bounds))
-            .filter_map(move |(_, versions)| match at {
-                None => Some(&versions.latest),
-                Some(revision) => versions.at(revision),
-            })
-            .filter(|record| !record.is_delete())
+    pub(crate) fn range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8], at: Option<Revision>) -> impl Iterator<Item = Found<'a>> {
+        self.keys.range(key, range_end).filter_map(move |(key, versions)| {
+            let version = at.map_or(Some(&versions.latest), |revision| versions.at(revision))?;
+            (!version.is_delete()).then_some((key, version))
+        })
     }
 
     /// How many keys of a range exist.
     pub(crate) fn count(&self, key: &[u8], range_end: &[u8], at: Option<Revision>) -> u64 {
-        // Without tombstones no record needs to be looked at, which is most of the cost.
-        if at.is_none() && self.live == self.keys.len() as u64 {
-            return span(key, range_end).map_or(0, |bounds| self.keys.range::<[u8], _>(bounds).count() as u64);
-        }
         self.range(key, range_end, at).count() as u64
     }
 
-    /// Writes a version of a key in the open revision, or deletes the key, which must exist. Returns the version before.
-    pub(crate) fn write(&mut self, key: &[u8], new: Option<(&[u8], LeaseId)>) -> Option<Record> {
-        let slot = self.keys.get_mut(key);
-        let before = slot.as_ref().map(|versions| versions.latest.clone());
-        let last = before.as_ref().map(Record::view);
-        let existing = last.filter(|view| !view.deleted);
-        let (revision, sub) = match self.ordering {
-            Ordering::Total => (self.revision.next(), (self.written.len() - self.open) as u64),
-            Ordering::PerKey => (last.map_or(self.floor, |view| view.revision).next(), 0),
-        };
-        let view = match new {
-            Some((value, lease)) => {
-                let (create, version) = existing.map_or((revision, 1), |view| (view.create, view.version + 1));
-                self.live += u64::from(existing.is_none());
-                View { deleted: false, revision, sub, create, version, lease, key, value }
-            }
-            None => {
-                debug_assert!(existing.is_some(), "only what exists is deleted");
-                self.live -= 1;
-                View { deleted: true, revision, sub, create: Revision(0), version: 0, lease: LeaseId::NONE, key, value: &[] }
-            }
-        };
-        let record = Record::new(view, &mut self.scratch);
-        self.digest = self.digest.wrapping_add(hash(record.bytes()));
-        self.used_bytes += record.size_bytes();
-        match (slot, self.ordering) {
-            (Some(versions), Ordering::Total) => versions.push(record.clone()),
-            (Some(versions), Ordering::PerKey) => {
-                let replaced = std::mem::replace(&mut versions.latest, record.clone());
-                self.forget(&replaced);
-            }
-            (None, _) => {
-                self.keys.insert(key.into(), Versions::new(record.clone()));
-            }
+    /// Writes a version of a key in the open revision, or deletes the key, which must exist. Returns the lease that it had before.
+    pub(crate) fn write(&mut self, key: &[u8], new: Option<(&[u8], LeaseId)>) -> LeaseId {
+        let before = self.keys.write(key, self.ordering == Ordering::Total, |last| {
+            let existing = last.filter(|last| !last.is_delete());
+            let (revision, sub) = match self.ordering {
+                Ordering::Total => (self.revision.next(), (self.written.len() - self.open) as u64),
+                Ordering::PerKey => (last.map_or(self.floor, |last| last.revision).next(), 0),
+            };
+            let view = match new {
+                Some((value, lease)) => {
+                    let (create, version) = existing.map_or((revision, 1), |last| (last.create, last.version + 1));
+                    self.live += u64::from(existing.is_none());
+                    View { deleted: false, revision, sub, create, version, lease, key, value }
+                }
+                None => {
+                    debug_assert!(existing.is_some(), "only what exists is deleted");
+                    self.live -= 1;
+                    View { deleted: true, revision, sub, create: Revision(0), version: 0, lease: LeaseId::NONE, key, value: &[] }
+                }
+            };
+            let record = Record::new(view, &mut self.scratch);
+            self.dirty.push(Dirty::Kept(record.clone()));
+            self.written.push(record.clone());
+            let version = self.values.add(record);
+            self.digest = self.digest.wrapping_add(version.hash);
+            self.used_bytes += version.size_bytes();
+            version
+        });
+        if let (Some(replaced), Ordering::PerKey) = (&before, self.ordering) {
+            self.forget(replaced);
         }
-        self.dirty.push(Dirty::Kept(record.clone()));
-        self.written.push(record);
-        before.filter(|record| !record.is_delete())
+        before.map_or(LeaseId::NONE, |before| before.lease)
     }
 
-    /// Takes a record that is no longer kept out of the sums.
-    pub(crate) fn forget(&mut self, record: &Record) {
-        self.digest = self.digest.wrapping_sub(hash(record.bytes()));
-        self.used_bytes -= record.size_bytes();
+    /// Removes what is left of a version that was taken out of the index.
+    pub(crate) fn discard(&mut self, key: &[u8], version: &Version) {
+        self.forget(version);
+        self.dirty.push(Dirty::Removed(image_key(self.ordering, key, version.place())));
+    }
+
+    fn forget(&mut self, version: &Version) {
+        self.digest = self.digest.wrapping_sub(version.hash);
+        self.used_bytes -= version.size_bytes();
+        self.values.remove(version);
     }
 
     /// Puts in a record of an image. Those of a key come in order.
-    pub(crate) fn restore(&mut self, record: Record) {
-        self.digest = self.digest.wrapping_add(hash(record.bytes()));
-        self.used_bytes += record.size_bytes();
-        self.live += u64::from(!record.is_delete());
-        match self.keys.entry(record.key().into()) {
-            Entry::Occupied(mut versions) => {
-                self.live -= u64::from(!versions.get().latest.is_delete());
-                versions.get_mut().push(record);
+    pub(crate) fn restore(&mut self, record: &Record) {
+        let version = self.values.add(record.clone());
+        self.digest = self.digest.wrapping_add(version.hash);
+        self.used_bytes += version.size_bytes();
+        self.live += u64::from(!version.is_delete());
+        let before = self.keys.write(record.key(), true, |_| version);
+        self.live -= u64::from(before.is_some_and(|before| !before.is_delete()));
+    }
+
+    /// Drops old records from memory, as far as the stored image has them.
+    pub(crate) fn evict(&mut self) {
+        while let Some(revision) = self.values.evict() {
+            self.lent.take();
+            // Of that revision itself a snapshot that is being installed may hold only a part.
+            while self.log_start < revision && self.log.pop_front().is_some() {
+                self.log_start = self.log_start.next();
             }
-            Entry::Vacant(place) => drop(place.insert(Versions::new(record))),
         }
+    }
+
+    /// The log from a revision before `log_start` on, out of the stored image: one revision at least.
+    pub(crate) fn reread(&self, from: Revision) -> VecDeque<Changes> {
+        self.try_reread(from).unwrap_or_else(|why| StateLost(why).stop())
+    }
+
+    fn try_reread(&self, from: Revision) -> Result<VecDeque<Changes>, Corrupt> {
+        let (mut read, mut bytes, mut last, mut end) = (Vec::new(), 0, from, self.log_start);
+        self.values.image().scan(&image_key(Ordering::Total, &[], (from, 0)), &mut |key, value| {
+            if key.first() != Some(&RECORD) {
+                return false;
+            }
+            let record = Record::from_image(value);
+            let revision = record.as_ref().map_or(last, Record::revision);
+            if revision >= end || (revision > last && bytes >= REREAD_BYTES) {
+                end = end.min(revision);
+                return false;
+            }
+            (last, bytes) = (revision, bytes + value.len());
+            read.push(record);
+            true
+        })?;
+        let read = read.into_iter().collect::<Result<Vec<Record>, _>>()?;
+        let (mut rest, mut log) = (&read[..], VecDeque::new());
+        for revision in (from.0..end.0).map(Revision) {
+            let (records, later) = rest.split_at(rest.iter().take_while(|record| record.revision() == revision).count());
+            self.verify_changes(revision, records)?;
+            log.push_back(Changes::new(records));
+            rest = later;
+        }
+        if rest.is_empty() && !log.is_empty() {
+            Ok(log)
+        } else {
+            Err(Corrupt::new(format!("the changes after revision {from} are out of order")))
+        }
+    }
+
+    fn verify_changes(&self, revision: Revision, records: &[Record]) -> Result<(), Corrupt> {
+        // Only the oldest revision may have lost changes to a compaction; the stored image lags, and may still have those.
+        let is_oldest = revision == self.log_first();
+        let differs = || Corrupt::new(format!("the changes of revision {revision} are not as they were written"));
+        if records.is_empty() && !is_oldest && revision != self.compacted {
+            return Err(differs());
+        }
+        records.iter().try_for_each(|record| match self.version_of(record) {
+            Some(version) => verify(record.bytes(), version.hash),
+            None if is_oldest => Ok(()),
+            None => Err(differs()),
+        })
     }
 }

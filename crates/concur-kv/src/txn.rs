@@ -6,8 +6,8 @@
 
 use crate::check::check_txn;
 use crate::command::{Compare, Op, Relation, Target, Txn};
-use crate::record::View;
 use crate::reply::{OpReply, TxnReply};
+use crate::store::{Found, Store};
 use crate::{Kv, KvError, LeaseId, Revision};
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
@@ -85,7 +85,7 @@ impl Kv {
         if records.peek().is_none() {
             return compare.holds_for_missing();
         }
-        records.all(|record| compare.holds_for(&record.view()))
+        records.all(|found| compare.holds_for(&self.store, found))
     }
 }
 
@@ -96,12 +96,12 @@ impl Txn {
 }
 
 impl Compare {
-    fn holds_for(&self, view: &View<'_>) -> bool {
+    fn holds_for(&self, store: &Store, (key, view): Found<'_>) -> bool {
         self.relation.holds(match &self.target {
             Target::Version(version) => view.version.cmp(version),
             Target::Create(revision) => view.create.cmp(revision),
             Target::Mod(revision) => view.revision.cmp(revision),
-            Target::Value(value) => view.value.cmp(value),
+            Target::Value(value) => store.record((key, view)).value().cmp(value),
             Target::Lease(lease) => view.lease.cmp(lease),
         })
     }

@@ -1,10 +1,18 @@
 //! The history, for watches.
 //!
-//! A watch that starts at a revision that is not compacted reads the log: [`Kv::history`] walks it revision by revision, without copying
-//! values. [`Kv::applied`] has the changes of the last command, which is all that a namespace ordered per key has. The watch hub knows who
+//! A watch that starts at a revision that is not compacted reads the log: [`Kv::changes_between`] walks it revision by revision, on the disk
+//! and then in memory. [`Kv::applied`] has the changes of the last command, which is all that a namespace ordered per key has. The watch hub knows who
 //! watches what, and in which order responses leave.
 
+use crate::store::{Changes, Store};
 use crate::{KeyValue, Kv, KvError, Ordering, Record, Revision};
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::OnceLock;
+
+/// How many revisions [`Kv::history`] reads from the disk at once.
+const LENT_REVISIONS: usize = 256;
 
 /// What one revision changed, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,19 +30,24 @@ impl Kv {
     }
 
     /// The changes of each revision from `from` to `to`, both included, as far as they exist.
+    pub fn changes_between(&self, from: Revision, to: Revision) -> Result<impl Iterator<Item = (Revision, Cow<'_, [Record]>)>, KvError> {
+        Ok(self.store.walk(self.revisions(from, to)?))
+    }
+
+    /// Like [`changes_between`](Self::changes_between), but what it reads from the disk stays in memory until the next command.
     pub fn history(&self, from: Revision, to: Revision) -> Result<impl Iterator<Item = RevisionChanges<'_>>, KvError> {
+        let records = |revision| self.store.logged(revision).unwrap_or_else(|| self.store.lend(revision));
+        Ok(self.revisions(from, to)?.map(Revision).map(move |revision| RevisionChanges { revision, records: records(revision) }))
+    }
+
+    fn revisions(&self, from: Revision, to: Revision) -> Result<Range<i64>, KvError> {
         if self.store.ordering == Ordering::PerKey {
             return Err(KvError::OrderedPerKey);
         }
         if from < self.store.compacted {
             return Err(KvError::Compacted);
         }
-        let first = self.store.log_first();
-        let from = from.max(first);
-        let place = |revision: Revision| usize::try_from(revision.0 - first.0).unwrap_or(0).min(self.store.log.len());
-        let (start, end) = (place(from), place(to.min(self.store.revision).next()));
-        let changes = self.store.log.range(start.min(end)..end);
-        Ok((from.0..).zip(changes).map(|(revision, changes)| RevisionChanges { revision: Revision(revision), records: changes.records() }))
+        Ok(from.max(self.store.log_first()).0..to.min(self.store.revision).next().0)
     }
 
     /// The version of the key before this change; `None` if the key did not exist or that version is compacted.
@@ -44,6 +57,35 @@ impl Kv {
             return None;
         }
         let version = self.store.keys.get(record.key())?.at(before)?;
-        Some(version).filter(|record| !record.is_delete()).map(Record::key_value)
+        (!version.is_delete()).then(|| self.store.record((record.key(), version)).key_value())
+    }
+}
+
+impl Store {
+    fn walk(&self, revisions: Range<i64>) -> impl Iterator<Item = (Revision, Cow<'_, [Record]>)> {
+        let mut read = VecDeque::new();
+        revisions.map(Revision).map(move |revision| {
+            if let Some(records) = self.logged(revision) {
+                return (revision, records.into());
+            }
+            if read.is_empty() {
+                read = self.reread(revision);
+            }
+            (revision, read.pop_front().expect("one revision at least is read").records().to_vec().into())
+        })
+    }
+
+    /// The changes of a revision, if they are in memory.
+    fn logged(&self, revision: Revision) -> Option<&[Record]> {
+        usize::try_from(revision.0 - self.log_start.0).ok().map(|at| self.log[at].records())
+    }
+
+    /// The changes of a revision that is on the disk only.
+    fn lend(&self, revision: Revision) -> &[Record] {
+        let first = self.log_first().0;
+        let blocks = self.lent.get_or_init(|| vec![OnceLock::new(); ((self.log_start.0 - first) as usize).div_ceil(LENT_REVISIONS)]);
+        let (block, at) = ((revision.0 - first) as usize / LENT_REVISIONS, (revision.0 - first) as usize % LENT_REVISIONS);
+        let read = || self.walk(revision.0 - at as i64..self.log_start.0).take(LENT_REVISIONS).map(|(_, all)| Changes::new(&all)).collect();
+        blocks[block].get_or_init(read)[at].records()
     }
 }

@@ -329,9 +329,7 @@ pub struct SnapshotPart {
 pub struct Install {
     /// Its applied position.
     pub mark: Mark<Bytes>,
-    /// How many entries it has. A driver that collected fewer, because its engine failed, writes [`Replica::snapshot`] instead.
-    ///
-    /// [`Replica::snapshot`]: crate::Replica::snapshot
+    /// How many entries it has.
     pub entries: usize,
 }
 

@@ -7,9 +7,10 @@
 
 use crate::api::{Bulk, Output};
 use crate::replica::Replica;
-use crate::state::image::{CONFIGURATION_KEY, EXECUTED_PREFIX, MACHINE_PREFIX, MARK_KEY, prefixed, with_prefix};
+use crate::state::image::{CONFIGURATION_KEY, EXECUTED_PREFIX, MACHINE_PREFIX, MARK_KEY, MachineImage, prefixed, with_prefix};
 use bytes::Bytes;
-use concur_core::{Change, StateMachine, Wire};
+use concur_core::{Change, StateMachine, StoredImage, Wire};
+use std::sync::Arc;
 
 impl<M: StateMachine> Replica<M> {
     /// Hands the changes to the engine.
@@ -32,6 +33,18 @@ impl<M: StateMachine> Replica<M> {
                 let urgent = next.urgent || before.as_ref().is_some_and(|bulk| bulk.urgent);
                 *before = Some(Bulk { urgent, ..next });
             }
+        }
+    }
+
+    /// Tells the state machine where the engine keeps this replica's image. Call it after each [`Output::install`].
+    pub fn stored_in(&mut self, image: Arc<dyn StoredImage>) {
+        self.machine.stored_in(Arc::new(MachineImage(image)));
+    }
+
+    /// The same for the snapshot that is being fetched. Call it after the first of its parts ([`Output::fetched`]).
+    pub fn fetched_into(&mut self, image: Arc<dyn StoredImage>) {
+        if let Some(loaded) = self.transfers.fetching.as_mut().and_then(|fetching| fetching.loaded.as_mut()) {
+            loaded.machine.stored_in(Arc::new(MachineImage(image)));
         }
     }
 

@@ -61,4 +61,5 @@ mod truncate;
 pub use api::*;
 pub use concur_execution::{Consistency, InSession, Level, Stamp};
 pub use replica::Replica;
+pub use start::own_entries;
 pub use state::image::{configuration_of, is_of_replica, kept_key, logged_ms_of, machine_key, stand_elsewhere, stand_first};

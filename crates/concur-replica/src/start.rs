@@ -3,7 +3,7 @@
 use crate::state::early::Early;
 use crate::state::flights::{Flights, Unanswered};
 use crate::state::following::Following;
-use crate::state::image::Image;
+use crate::state::image::{Image, MachineImage, is_of_replica};
 use crate::state::keeping::Keeping;
 use crate::state::life::Life;
 use crate::state::office::Office;
@@ -15,16 +15,36 @@ use crate::state::spacing::Spacing;
 use crate::state::transfers::Transfers;
 use crate::state::window::Window;
 use crate::{Output, Recovered, Replica, Settings};
-use bytes::Bytes;
-use concur_core::{AnyBoot, Corrupt, Epoch, Frontier, Mark, Reader, Rng, Start, StateMachine, Ticket, Time, Wire};
+use bytes::{Bytes, BytesMut};
+use concur_core::{AnyBoot, Corrupt, Epoch, Frontier, Mark, Reader, Rng, Start, StateMachine, StoredImage, Ticket, Time, Wire};
 use concur_execution::Sequencer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// How much of a stored image the state machine loads at once.
+const PART_BYTES: usize = 256 << 10;
 
 impl<M: StateMachine> Replica<M> {
     /// Starts a replica from what its log and engine hold, if anything. Its first effects go to `out`.
     pub fn start(
         settings: Settings,
         recovered: Recovered,
+        machine: M,
+        now: Time,
+        wall_ms: u64,
+        rng: Rng,
+        out: &mut Output,
+    ) -> Result<Self, Corrupt> {
+        Self::start_from(settings, recovered, None, machine, now, wall_ms, rng, out)
+    }
+
+    /// The same with an image that need not fit into memory. If it is `stored`, the state machine loads its entries from there, part by
+    /// part, and `recovered` has the replica's own alone ([`own_entries`]).
+    #[allow(clippy::too_many_arguments)]
+    pub fn start_from(
+        settings: Settings,
+        recovered: Recovered,
+        stored: Option<Arc<dyn StoredImage>>,
         mut machine: M,
         now: Time,
         wall_ms: u64,
@@ -44,11 +64,22 @@ impl<M: StateMachine> Replica<M> {
             return Err(Corrupt::new("the executed state is of another epoch than its configuration"));
         }
         let mut keeping = Keeping::default();
+        let stored = stored.map(|stored| Arc::new(MachineImage(stored)) as Arc<dyn StoredImage>);
+        let kept = stored.as_ref().map_or(Ok(kept), |stored| part_from(stored.as_ref(), &[]))?;
+        if !kept.is_empty() && !is_kept {
+            return Err(Corrupt::new("the state's image has no applied position"));
+        }
         // A machine that begins with some content may have a state from which everything was removed.
         if !kept.is_empty() || (is_kept && machine.image().next().is_some()) {
-            machine.load(&mut kept.into_iter())?;
+            match &stored {
+                Some(stored) => load_in_parts(&mut machine, kept, stored)?,
+                None => machine.load(&mut kept.into_iter())?,
+            }
             // The engine already has these changes, since the state came from it.
             keeping.handed_out(&machine.changes());
+        }
+        if let Some(stored) = stored {
+            machine.stored_in(stored);
         }
         let (own, mut effects) = (Rng::new(rng.clone().next_u64()), Vec::new());
         let mut life = if empty { Life::Empty } else { Life::without_vote(settings.configuration.member(settings.config.me).is_some()) };
@@ -118,6 +149,40 @@ impl<M: StateMachine> Replica<M> {
         replica.step(now, wall_ms, out);
         Ok(replica)
     }
+}
+
+/// The replica's own entries of a stored image.
+pub fn own_entries(stored: &dyn StoredImage) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+    let mut own = Vec::new();
+    stored.scan(&[], &mut |key, value| {
+        own.extend(is_of_replica(key).then(|| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
+        is_of_replica(key)
+    })?;
+    Ok(own)
+}
+
+/// Loads a state whose first part was read. Nothing writes to the image before the replica has started, so all parts are of one state.
+fn load_in_parts<M: StateMachine>(machine: &mut M, mut part: Vec<(Bytes, Bytes)>, stored: &Arc<dyn StoredImage>) -> Result<(), Corrupt> {
+    let mut loader = machine.loader();
+    loader.stored_in(stored.clone());
+    while let Some((last, _)) = part.last() {
+        let next = [&last[..], &[0]].concat();
+        loader.add(part)?;
+        part = part_from(stored.as_ref(), &next)?;
+    }
+    loader.finish(machine)
+}
+
+fn part_from(stored: &dyn StoredImage, from: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+    let (mut bytes, mut lengths) = (BytesMut::new(), Vec::new());
+    stored.scan(from, &mut |key, value| {
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        lengths.push((key.len(), value.len()));
+        bytes.len() < PART_BYTES
+    })?;
+    let mut bytes = bytes.freeze();
+    Ok(lengths.into_iter().map(|(key, value)| (bytes.split_to(key), bytes.split_to(value))).collect())
 }
 
 /// The records of a replica that starts without a vote belong to votes that have ended. The first record of a vote is written only once the

@@ -74,6 +74,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// A chunk of a peer's snapshot arrived. One that overtook others waits for them.
     pub(crate) fn state(&mut self, from: ReplicaId, chunk: StateChunk, out: &mut Output) {
+        if out.install.is_some() {
+            return; // The driver would take it for a part of the snapshot that this step has installed.
+        }
         let Some(fetching) = &mut self.transfers.fetching else { return };
         let begins = fetching.transfer == 0 && chunk.chunk == 0;
         let is_awaited = (fetching.chunk..fetching.chunk + CHUNKS_AHEAD_MAX).contains(&chunk.chunk);

@@ -187,6 +187,7 @@ impl<M: StateMachine> Node<M> {
             close.send_replace(true);
             while listening.join_next().await.is_some() {}
         };
-        driver.run(stop, drained).await
+        let mut running = std::pin::pin!(driver.run(stop, drained));
+        std::future::poll_fn(|cx| engine::unless_state_lost(|| running.as_mut().poll(cx))?).await
     }
 }

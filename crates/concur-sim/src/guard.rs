@@ -1,6 +1,7 @@
 //! Panics are violations too.
 
 use crate::checkers::ledger::Violation;
+use concur_core::StateLost;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
@@ -27,7 +28,10 @@ pub(crate) fn guarded<T>(act: impl FnOnce() -> T) -> Result<T, Violation> {
     let before = CATCHING.replace(true);
     let result = catch_unwind(AssertUnwindSafe(act));
     CATCHING.set(before);
-    result.map_err(|_| {
+    result.map_err(|payload| {
+        if let Some(StateLost(why)) = payload.downcast_ref() {
+            return Violation::new("state", format!("a store cannot read what it has dropped from memory: {why}"));
+        }
         let message = CAUGHT.take().unwrap_or_else(|| "no message".to_owned());
         Violation::new("panic", message)
     })

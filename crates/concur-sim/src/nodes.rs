@@ -17,10 +17,11 @@ use crate::world::events::Thing;
 use crate::world::local::Running;
 use crate::world::node::Process;
 use crate::world::roster::{Roster, name_of};
+use crate::world::stored::Stored;
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, GroupId, Ordering, ReplicaId, Rng, Time};
 use concur_kv::Ordering as Order;
-use concur_replica::{Output, Recovered, Replica, Settings};
+use concur_replica::{Output, Recovered, Replica, Settings, own_entries};
 use concur_store::log::{Log, LogError, LogIdentity, LogOptions, MemDisk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -141,11 +142,17 @@ impl World<'_> {
         let drawn = &self.groups[group].drawn;
         let machine = Witness::new(drawn.ordering, drawn.keys, self.schedule.reports_everything());
         let node = &self.nodes[index];
-        let image = node.locals[group].image.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+        let image = &node.locals[group].image;
+        let stored = self.schedule.cache_bytes_max().map(|bytes_max| Stored::new(image.clone(), bytes_max));
+        let image = match &stored {
+            Some(stored) => own_entries(stored.as_ref())?,
+            None => image.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        };
         let (local, wall_ms) = (node.clock.read(self.now), self.wall_ms(index));
         let rng = Rng::new(self.rng.next_u64());
-        let replica = Replica::start(settings, Recovered { records, image }, machine, local, wall_ms, rng, out)?;
-        Ok(Some(Running::new(replica, records_bytes, checkpoint_at)))
+        let from = stored.clone().map(|stored| stored as _);
+        let replica = Replica::start_from(settings, Recovered { records, image }, from, machine, local, wall_ms, rng, out)?;
+        Ok(Some(Running::new(replica, stored, records_bytes, checkpoint_at)))
     }
 
     /// What a replica holds is what was executed.

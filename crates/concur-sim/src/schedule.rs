@@ -249,6 +249,12 @@ impl Schedule {
         Rng::new(self.seed ^ 0x5eed_a110_f170).chance(60_000)
     }
 
+    /// How many bytes of values a store keeps in memory, if it reads the others from its engine. Drawn separately, too.
+    pub(crate) fn cache_bytes_max(&self) -> Option<usize> {
+        let mut rng = Rng::new(self.seed ^ 0xc01d_5eed);
+        (rng.chance(250_000) && !self.reports_everything()).then(|| rng.below(4) as usize * 100)
+    }
+
     /// The level of a client's weak reads. Drawn separately, too.
     pub fn freshness(&self, client: usize) -> Freshness {
         let mut rng = Rng::new(self.seed ^ 0x1e7e_1000 ^ (client as u64) << 32);

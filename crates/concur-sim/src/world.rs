@@ -12,6 +12,7 @@ pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod roster;
 pub(crate) mod steady;
+pub(crate) mod stored;
 pub(crate) mod struck;
 pub(crate) mod trace;
 pub(crate) mod watcher;

@@ -13,8 +13,8 @@
 //! Each group has its own namespace. A snapshot from a peer is *installed*: its entries are collected beside the group's present state, and
 //! one transaction replaces that state. So an interrupted install leaves the old state, and the next opening removes the rest.
 //!
-//! The engine does not know what keys and values mean, and retries nothing. The first error stops it. If the reason was a full disk, its
-//! owner may write the whole state into a new engine ([`RedbEngine::create`]).
+//! The engine does not know what keys and values mean, and retries nothing. If the disk refuses a write, the engine *stalls*: it
+//! goes on in memory, and nothing is durable until its owner has it write a new file ([`Engine::rewrite`]). Any other error stops it.
 
 pub mod memory;
 mod paced;
@@ -29,7 +29,7 @@ use concur_core::GroupId;
 use thiserror::Error;
 
 pub use self::memory::MemoryEngine;
-pub use self::redb::{ENGINE_FORMAT_VERSION, RedbEngine};
+pub use self::redb::{ENGINE_FORMAT_VERSION, EngineImage, RedbEngine};
 pub use self::thread::{EngineCommand, EngineEvent, EngineOptions, EngineThread, Refused};
 
 /// Keys and their new values; `None` removes the key. If a key occurs twice, the later entry wins.
@@ -83,6 +83,22 @@ pub trait Engine: Send {
     /// Returns unused space to the file system. Returns false, and does nothing, while somebody holds a [`View`]. Readers have to wait
     /// meanwhile.
     fn compact(&mut self) -> Result<bool, EngineError>;
+
+    /// Copies everything into a new file, if that fits into `free_bytes`, and goes on there. All is durable then, and no space is unused.
+    /// Readers do not wait. After an error the engine holds what it held.
+    fn rewrite(&mut self, _free_bytes: u64) -> Result<(), EngineError> {
+        self.apply(&[], true)
+    }
+
+    /// Whether somebody holds a [`View`] that keeps space from being returned.
+    fn is_viewed(&self) -> bool {
+        false
+    }
+
+    /// Why nothing becomes durable, if the disk has refused a write. A call that returns this error has taken effect for readers.
+    fn stalled(&self) -> Option<EngineError> {
+        None
+    }
 
     /// Tells the engine whether too much waits for it. If so, it no longer pauses between its writes.
     fn hurry(&mut self, _hurried: bool) {}

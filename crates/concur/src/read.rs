@@ -277,6 +277,7 @@ impl<'t> Reading<'t> {
         self.count(&mut section, "batches_in_flight_max", &mut limits.batches_in_flight_max);
         self.count(&mut section, "pending_commands_max", &mut limits.pending_commands_max);
         self.size(&mut section, "retained_bytes_max", &mut limits.retained_bytes_max);
+        self.size(&mut section, "value_cache_bytes", &mut limits.value_cache_bytes);
         self.size(&mut section, "quota_bytes", &mut limits.quota_bytes);
         self.size(&mut section, "checkpoint_bytes", &mut limits.checkpoint_bytes);
         self.finish(section);

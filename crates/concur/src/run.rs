@@ -117,6 +117,7 @@ impl System {
             batches_in_flight_max: self.limits.batches_in_flight_max,
             pending_commands_max: self.limits.pending_commands_max,
             retained_bytes_max: self.limits.retained_bytes_max,
+            value_cache_bytes: self.limits.value_cache_bytes,
             checkpoint_bytes: self.limits.checkpoint_bytes,
             segment_bytes: SEGMENT_BYTES_OF_A_NODE,
             log_dsync: false,

@@ -195,6 +195,8 @@ pub struct Limits {
     pub pending_commands_max: usize,
     /// How many bytes of committed commands the log keeps for lagging members.
     pub retained_bytes_max: usize,
+    /// How many bytes of its latest values each store keeps in memory. It reads the others from the disk.
+    pub value_cache_bytes: usize,
     /// The largest size of a namespace's store.
     pub quota_bytes: u64,
     /// How much the log grows before a checkpoint truncates it.
@@ -256,6 +258,7 @@ impl Default for Limits {
             batches_in_flight_max: concur_server::handle::BATCHES_IN_FLIGHT_MAX,
             pending_commands_max: concur_server::handle::PENDING_COMMANDS_MAX,
             retained_bytes_max: 8 << 20,
+            value_cache_bytes: 32 << 20,
             quota_bytes: 2 << 30,
             checkpoint_bytes: 32 << 20,
         }

@@ -147,6 +147,7 @@ impl System {
         file.put("batches_in_flight_max", &now.batches_in_flight_max, &plain.batches_in_flight_max, usize::to_string);
         file.put("pending_commands_max", &now.pending_commands_max, &plain.pending_commands_max, usize::to_string);
         file.put("retained_bytes_max", &now.retained_bytes_max, &plain.retained_bytes_max, usize::to_string);
+        file.put("value_cache_bytes", &now.value_cache_bytes, &plain.value_cache_bytes, usize::to_string);
         file.put("quota_bytes", &now.quota_bytes, &plain.quota_bytes, u64::to_string);
         file.put("checkpoint_bytes", &now.checkpoint_bytes, &plain.checkpoint_bytes, u64::to_string);
     }

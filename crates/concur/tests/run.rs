@@ -184,7 +184,7 @@ fn watch_in_this_program_tells_each_change_once_and_says_what_is_compacted() {
 /// Three members with addresses of their own, so that each can be stopped and started alone.
 fn apart(directory: &std::path::Path, strategy: concur::Strategy) -> System {
     let members = (1..=3).map(|i| Member::new(format!("n{i}"), ports::free(), ports::free())).collect();
-    let limits = Limits { checkpoint_bytes: 64 << 10, retained_bytes_max: 32 << 10, ..Limits::default() };
+    let limits = Limits { checkpoint_bytes: 64 << 10, retained_bytes_max: 32 << 10, value_cache_bytes: 1 << 10, ..Limits::default() };
     System { members, limits, decision_making: strategy.into(), data_dir: directory.into(), ..System::default() }
 }
 

@@ -84,6 +84,7 @@ fn numbers(system: &System, set: &mut impl FnMut(String, String)) {
         ("batches_in_flight_max", limits.batches_in_flight_max as u64),
         ("pending_commands_max", limits.pending_commands_max as u64),
         ("retained_bytes_max", limits.retained_bytes_max as u64),
+        ("value_cache_bytes", limits.value_cache_bytes as u64),
         ("quota_bytes", limits.quota_bytes),
         ("checkpoint_bytes", limits.checkpoint_bytes),
     ] {

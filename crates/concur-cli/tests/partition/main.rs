@@ -44,7 +44,7 @@ impl Cluster {
         let (net, scratch) = (Net::new(MEMBERS), Scratch::new(&format!("partition-{strategy}")));
         let mut file = format!(
             "[system]\ndecision_making = \"{strategy}\"\n[timeouts]\nheartbeat = \"60 ms\"\nelection = \"500 ms\"\n\
-             [limits]\ncheckpoint_bytes = \"128 KiB\"\nretained_bytes_max = \"64 KiB\"\n"
+             [limits]\nvalue_cache_bytes = \"1 KiB\"\ncheckpoint_bytes = \"128 KiB\"\nretained_bytes_max = \"64 KiB\"\n"
         );
         for i in 0..MEMBERS {
             let address = net.address(i);

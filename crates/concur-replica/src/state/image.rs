@@ -1,9 +1,10 @@
 //! The durable image of a replica, which the engine keeps, and which snapshots and transfers carry.
 
 use bytes::{Buf, Bytes};
-use concur_core::{Change, Corrupt, Mark, Wire};
+use concur_core::{Change, Corrupt, Mark, StoredImage, Wire};
 use concur_execution::Executed;
 use concur_peers::Configuration;
+use std::sync::Arc;
 
 /// The key of the applied position.
 pub(crate) const MARK_KEY: &[u8] = b"\0m";
@@ -108,6 +109,24 @@ impl Image {
             _ => return Err(Corrupt::new("unknown entry in the state's image")),
         }
         Ok(())
+    }
+}
+
+/// The state machine's part of a stored image, under the machine's own keys.
+#[derive(Debug)]
+pub(crate) struct MachineImage(pub(crate) Arc<dyn StoredImage>);
+
+impl StoredImage for MachineImage {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt> {
+        self.0.get(&kept_key(key))
+    }
+
+    fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
+        self.0.scan(&kept_key(from), &mut |key, value| key.strip_prefix(&[MACHINE_PREFIX]).is_some_and(|key| visit(key, value)))
+    }
+
+    fn cache_bytes_max(&self) -> usize {
+        self.0.cache_bytes_max()
     }
 }
 

@@ -5,7 +5,7 @@ use super::{Caller, Etcd, Large, convert, kv_error, reads_all, unexpected, wide}
 use crate::handle::Level;
 use crate::metrics::Call;
 use concur_core::Freshness;
-use concur_kv::{Answer, Asker, Command, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
+use concur_kv::{Answer, Asker, Command, LazyRange, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_server::Kv;
 use tokio::sync::mpsc;
@@ -66,7 +66,7 @@ impl Etcd {
             self.wait(wish, served, &caller).await?;
         }
         let answer = self.read_range(query, level, &caller).await?;
-        let answer = match Large::of(self.header(answer.revision), answer) {
+        let answer = match Large::of(self.header(answer.answer.revision), answer) {
             Err((header, answer)) => Response::new(convert::range_answer(header, answer)),
             Ok(large) => {
                 let mut response = Response::new(pb::RangeResponse::default());
@@ -81,39 +81,28 @@ impl Etcd {
     }
 
     /// The keys of a range. Many are read in parts, all at the revision of the first, so that others have their turn in between.
-    async fn read_range(&self, query: RangeQuery, level: Level, caller: &Caller) -> Result<RangeAnswer, Status> {
-        let whole = async |query| match self.ask(Query::Range(query), level, caller).await? {
-            Answer::Range(answer) => Ok(answer),
-            _ => Err(unexpected()),
-        };
+    async fn read_range(&self, query: RangeQuery, level: Level, caller: &Caller) -> Result<LazyRange, Status> {
         let in_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
         if !in_order || query.count_only || query.limit > 0 || query.range_end.is_empty() {
-            return whole(query).await;
+            return self.part(query, None, level, caller).await;
         }
-        let mut answer = self.part(&query, level, caller).await?;
-        let mut rest = RangeQuery { revision: answer.revision, ..query.clone() };
-        if query.revision > Revision::CURRENT {
-            rest.revision = query.revision;
-        }
-        while let (true, Some(last)) = (answer.more, answer.kvs.last()) {
-            rest.key = [&last.key[..], &[0]].concat().into();
-            match self.part(&rest, Level::Eventual, caller).await {
-                Ok(part) => {
-                    answer.kvs.extend(part.kvs);
-                    answer.more = part.more;
-                }
+        let mut range = self.part(query.clone(), Some(PART_KEYS), level, caller).await?;
+        let revision = if query.revision > Revision::CURRENT { query.revision } else { range.answer.revision };
+        while let (true, Some(last)) = (range.answer.more, range.answer.kvs.last()) {
+            let rest = RangeQuery { key: [&last.key[..], &[0]].concat().into(), revision, ..query.clone() };
+            match self.part(rest, Some(PART_KEYS), Level::Eventual, caller).await {
+                Ok(part) => range.extend(part),
                 // It was compacted meanwhile, or revisions are each key's own.
-                Err(_) => return whole(query).await,
+                Err(_) => return self.part(query, None, level, caller).await,
             }
         }
-        answer.count = answer.kvs.len() as u64;
-        Ok(answer)
+        range.answer.count = range.answer.kvs.len() as u64;
+        Ok(range)
     }
 
-    async fn part(&self, query: &RangeQuery, level: Level, caller: &Caller) -> Result<RangeAnswer, Status> {
-        let (query, asker) = (query.clone(), caller.asker.clone());
-        let part = self.read(level, reads_all(), caller, move |kv| kv.range_part_as(&asker, &query, PART_KEYS)).await?;
-        part.map_err(kv_error)
+    async fn part(&self, query: RangeQuery, keys_max: Option<usize>, level: Level, caller: &Caller) -> Result<LazyRange, Status> {
+        let asker = caller.asker.clone();
+        self.read(level, reads_all(), caller, move |kv| kv.range_lazily_as(&asker, &query, keys_max)).await?.map_err(kv_error)
     }
 
     pub(super) async fn do_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {

@@ -2,6 +2,9 @@
 //!
 //! A range of many bytes is not encoded at once: each slice is made when the connection has room for it, from the store's own bytes. So a
 //! client that reads slowly, or not at all, makes the node hold next to nothing, and between two slices others have their turn.
+//!
+//! Values that are not in memory are read for the slice that needs them. If a compaction has removed one by then, the answer ends with an
+//! error, and the client asks again.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -10,7 +13,7 @@ use std::task::{Context, Poll};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use concur_kv::{KeyValue, RangeAnswer};
+use concur_kv::{KeyValue, LazyRange, RangeAnswer, StoredValue};
 use concur_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use concur_proto::mvccpb;
 use http::{HeaderMap, HeaderValue};
@@ -31,31 +34,33 @@ const VALUE_BYTES: usize = 48 << 10;
 #[derive(Debug, Clone)]
 pub(crate) struct Large {
     header: Option<ResponseHeader>,
-    answer: RangeAnswer,
+    range: LazyRange,
 }
 
 impl Large {
     /// An answer that is large; any other comes back.
-    pub(super) fn of(header: Option<ResponseHeader>, answer: RangeAnswer) -> Result<Self, (Option<ResponseHeader>, RangeAnswer)> {
-        let bytes: usize = answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        if bytes < LARGE_BYTES { Err((header, answer)) } else { Ok(Self { header, answer }) }
+    pub(super) fn of(header: Option<ResponseHeader>, range: LazyRange) -> Result<Self, (Option<ResponseHeader>, RangeAnswer)> {
+        let bytes: usize = range.answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        if bytes < LARGE_BYTES && range.stored.is_empty() { Err((header, range.answer)) } else { Ok(Self { header, range }) }
     }
 
     /// As a message of gRPC, its frame and the trailers with it.
     pub(crate) fn into_grpc(self) -> Result<tonic::body::Body, Status> {
         let (head, tail) = self.ends();
-        let field = |kv: &KeyValue| {
-            let length = key_value(kv.clone()).encoded_len();
-            1 + encoded_len_varint(length as u64) + length
+        let framed = |length: usize| 1 + encoded_len_varint(length as u64) + length;
+        let mut stored = self.range.stored.iter().peekable();
+        let field = |(at, kv): (usize, &KeyValue)| {
+            let unread = stored.next_if(|(place, _)| *place == at).map(|(_, value)| value.bytes()).filter(|bytes| *bytes > 0);
+            framed(key_value(kv.clone()).encoded_len() + unread.map_or(0, framed))
         };
-        let length = head.encoded_len() + self.answer.kvs.iter().map(field).sum::<usize>() + tail.encoded_len();
+        let length = head.encoded_len() + self.range.answer.kvs.iter().enumerate().map(field).sum::<usize>() + tail.encoded_len();
         let length = u32::try_from(length).map_err(|_| Status::resource_exhausted("the range is larger than a message of gRPC may be"))?;
         let mut begin = vec![0];
         begin.extend_from_slice(&length.to_be_bytes());
         begin.extend(head.encode_to_vec());
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));
-        Ok(tonic::body::Body::new(Slices::new::<Protobuf>(begin, self.answer.kvs, tail.encode_to_vec(), Some(trailers))))
+        Ok(tonic::body::Body::new(Slices::new::<Protobuf>(begin, self.range, tail.encode_to_vec(), Some(trailers))))
     }
 
     /// As the gateway's JSON: `head` and `tail` are the answer's members around the list of keys.
@@ -70,14 +75,14 @@ impl Large {
         let begin = if head.is_empty() { "{\"kvs\":[".to_owned() } else { format!("{{{head}}},\"kvs\":[") };
         let tail = members(tail)?;
         let end = if tail.is_empty() { "]}".to_owned() } else { format!("],{tail}}}") };
-        Ok(tonic::body::Body::new(Slices::new::<Json>(begin.into(), self.answer.kvs, end.into(), None)))
+        Ok(tonic::body::Body::new(Slices::new::<Json>(begin.into(), self.range, end.into(), None)))
     }
 
     /// What stands before the keys, and what behind them.
     fn ends(&self) -> (RangeResponse, RangeResponse) {
         let head = RangeResponse { header: self.header, ..RangeResponse::default() };
-        let count = i64::try_from(self.answer.count).unwrap_or(i64::MAX);
-        (head, RangeResponse { more: self.answer.more, count, ..RangeResponse::default() })
+        let count = i64::try_from(self.range.answer.count).unwrap_or(i64::MAX);
+        (head, RangeResponse { more: self.range.answer.more, count, ..RangeResponse::default() })
     }
 }
 
@@ -157,7 +162,9 @@ struct Slices {
     kvs: VecDeque<KeyValue>,
     /// How much of the first one's value was written; nothing if it was not begun.
     written: Option<usize>,
-    is_first: bool,
+    /// How many keys were begun.
+    begun: usize,
+    stored: VecDeque<(usize, StoredValue)>,
     end: Option<Vec<u8>>,
     trailers: Option<HeaderMap>,
     /// Whether others have their turn before the next slice.
@@ -166,9 +173,24 @@ struct Slices {
 }
 
 impl Slices {
-    fn new<F: Form>(begin: Vec<u8>, kvs: Vec<KeyValue>, end: Vec<u8>, trailers: Option<HeaderMap>) -> Self {
-        let (written, is_first, rests) = (None, true, false);
-        Self { out: begin, kvs: kvs.into(), written, is_first, end: Some(end), trailers, rests, write: Self::step::<F> }
+    fn new<F: Form>(begin: Vec<u8>, range: LazyRange, end: Vec<u8>, trailers: Option<HeaderMap>) -> Self {
+        let (kvs, stored) = (range.answer.kvs.into(), range.stored.into());
+        Self { out: begin, kvs, written: None, begun: 0, stored, end: Some(end), trailers, rests: false, write: Self::step::<F> }
+    }
+
+    /// Gives the next key its value, if that is on the disk.
+    fn read_value(&mut self) -> Result<(), Status> {
+        if let (None, Some((at, value)), Some(kv)) = (self.written, self.stored.front(), self.kvs.front_mut())
+            && *at == self.begun
+        {
+            let read = value.read().map_err(|why| {
+                tracing::error!("a value cannot be read: {why}. Check the disk, then restart this node");
+                Status::data_loss(format!("concur: {why}"))
+            });
+            kv.value = read?.ok_or_else(|| Status::unavailable("concur: the range was compacted while it was being sent; ask again"))?;
+            self.stored.pop_front();
+        }
+        Ok(())
     }
 
     /// Writes a little more: the beginning or the end of a key, or a part of its value.
@@ -179,7 +201,8 @@ impl Slices {
         };
         match self.written {
             None => {
-                F::before(kv, std::mem::take(&mut self.is_first), &mut self.out);
+                F::before(kv, self.begun == 0, &mut self.out);
+                self.begun += 1;
                 self.written = Some(0);
             }
             Some(from) if from < kv.value.len() => {
@@ -207,6 +230,11 @@ impl Body for Slices {
             return Poll::Pending;
         }
         while own.out.len() < SLICE_BYTES && own.end.is_some() {
+            if let Err(status) = own.read_value() {
+                (own.out, own.end) = (Vec::new(), None);
+                let Some(mut trailers) = own.trailers.take() else { return Poll::Ready(Some(Err(status))) };
+                return Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))));
+            }
             (own.write)(own);
         }
         if own.out.is_empty() {
@@ -240,7 +268,7 @@ mod tests {
         let answer = RangeAnswer { revision: Revision(9), kvs: (0..40).map(kv).collect(), more: true, count: 100 };
         let header = Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 9, raft_term: 3 });
         let whole = super::super::convert::range_answer(header, answer.clone());
-        (Large::of(header, answer).expect("it is large"), whole)
+        (Large::of(header, LazyRange { answer, stored: Vec::new() }).expect("it is large"), whole)
     }
 
     async fn read(mut body: tonic::body::Body) -> (Vec<u8>, Option<HeaderMap>) {

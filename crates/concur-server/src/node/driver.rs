@@ -162,6 +162,8 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             EngineEvent::Failed(error) => self.engine_gone(&error),
+            EngineEvent::Stalled(error) => self.engine_stalled(&error),
+            EngineEvent::Rewritten(result) => self.engine_rewritten(result),
             EngineEvent::Told(number, done) => {
                 if let Some((group, view)) = self.upkeep.told(number, done, &self.parts.behind) {
                     self.open_view(group, view);
@@ -326,9 +328,9 @@ impl<M: StateMachine> Driver<M> {
             let group = &mut self.parts.groups[i];
             let (id, install, bulk) = (group.local.id, group.out.install.take(), group.out.bulk.take());
             let behind = &mut self.parts.behind;
-            let collected = group.out.fetched.drain(..).try_for_each(|part| behind.collect(id, part));
             let replica = &mut group.local.replica;
-            let installed = collected.and_then(|()| install.map_or(Ok(()), |install| behind.install(id, install, || whole(replica))));
+            let collected = group.out.fetched.drain(..).try_for_each(|part| behind.collect(id, part, replica));
+            let installed = collected.and_then(|()| install.map_or(Ok(()), |install| behind.install(id, install, replica)));
             let installed = installed.and_then(|()| if replica.is_fetching() { Ok(()) } else { behind.collect_no_more(id) });
             replica.hold_fetch(behind.has_enough());
             let urgent = bulk.as_ref().is_some_and(|bulk| bulk.urgent);

@@ -1,26 +1,16 @@
-//! The engine of a node, as it is opened at a start.
+//! The engine of a node: how it is opened, and what happens when a state machine cannot read it.
 
-use super::driver::Behind;
 use super::error::{NodeError, io};
-use concur_core::GroupId;
+use concur_core::StateLost;
 use concur_store::dir::DataDir;
-use concur_store::engine::{EngineError, EngineEvent, EngineRead, RedbEngine};
-use std::sync::Arc;
-use tokio::sync::mpsc;
+use concur_store::engine::{EngineError, RedbEngine};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Reads the state that the engine holds, before it is handed to its thread's queue.
-pub(super) struct Images(Option<Arc<dyn EngineRead>>);
-
-impl Images {
-    pub(super) fn image(&self, group: GroupId) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, EngineError> {
-        let view = self.0.as_ref().map_or(Ok(None), |engine| engine.view(group))?;
-        view.map_or(Ok(Vec::new()), |view| view.entries()?.collect())
-    }
-}
+/// The size of the engine's own cache of pages. The operating system has another.
+const CACHE_BYTES: usize = 16 << 20;
 
 /// Opens it. `logged`: whether the log holds anything of any group.
-#[allow(clippy::type_complexity)]
-pub(super) fn open_engine(dir: &DataDir, logged: bool) -> Result<((Behind, Images), mpsc::UnboundedReceiver<EngineEvent>), NodeError> {
+pub(super) fn open_engine(dir: &DataDir, logged: bool) -> Result<RedbEngine, NodeError> {
     let path = dir.state_file();
     // A first start that was killed may have left a file without its beginning. The description of the system is written when the
     // engine is open, and a vote is logged before it counts: where neither is there, nothing was ever stored.
@@ -30,7 +20,14 @@ pub(super) fn open_engine(dir: &DataDir, logged: bool) -> Result<((Behind, Image
             tracing::warn!("the first start was interrupted while it made {}: it is made again", path.display());
         }
     }
-    let (behind, events) = Behind::open(&path)?;
-    let images = Images(behind.reader());
-    Ok(((behind, images), events))
+    Ok(RedbEngine::open(&path, CACHE_BYTES)?)
+}
+
+/// Runs code that calls state machines. If one of them cannot read its state, that is an error which ends the node.
+pub(super) fn unless_state_lost<T>(run: impl FnOnce() -> T) -> Result<T, NodeError> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
+        let StateLost(why) = *payload.downcast().unwrap_or_else(|other| resume_unwind(other));
+        let message = format!("{why}. Check the disk, then restart this node: a start verifies the whole state");
+        EngineError { operation: "read what it holds", full: false, message }.into()
+    })
 }

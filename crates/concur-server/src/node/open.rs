@@ -1,6 +1,7 @@
 //! Opening a node: its data directory, its log and engine, and a replica of each of its groups.
 
-use super::driver::{Clock, Group, GroupTasks, StoreTasks, StoreTasksOptions, whole};
+use super::driver::{Behind, Clock, Group, GroupTasks, StoreTasks, StoreTasksOptions, whole};
+use super::error::io;
 use super::ids::member_id;
 use super::peers::Me;
 use super::{GroupOptions, Node, NodeError, NodeOptions, Wires, engine, files, refuse_etcd};
@@ -16,6 +17,7 @@ use concur_kv::Kv;
 use concur_peers::{DiskStart, FEATURE_LEVEL};
 use concur_replica::{Output, Recovered, Replica, Settings};
 use concur_store::dir::{DataDir, Owner};
+use concur_store::engine::EngineImage;
 use concur_store::log::{Log, LogOptions};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -67,7 +69,7 @@ impl<M: StateMachine> Node<M> {
         }
         files::check_state(&dir, recovered.shortened)?;
         dir.keep_reserve(options.reserve_bytes)?;
-        let (behind, engine_events) = engine::open_engine(&dir, recovered.groups.values().any(|records| !records.is_empty()))?;
+        let engine = engine::open_engine(&dir, recovered.groups.values().any(|records| !records.is_empty()))?;
         let client_urls = urls(&options.members[usize::from(options.me.0)].client);
         let (incarnation, boot) = (dir.identity().incarnation, dir.identity().boots);
         let start = DiskStart { incarnation, boot, run: random_run(), log_end: Some(recovered.end.0) };
@@ -79,14 +81,16 @@ impl<M: StateMachine> Node<M> {
         let basics = Basics { identity, last_alive_ms, state_file: dir.state_file(), started_as: started_as.clone() };
         let (cluster, name, level) = (place.cluster, place.name.clone(), FEATURE_LEVEL);
         let me = Me { cluster, token, name, node, start, client_urls, peer, level, started_as };
-        let (mut opening, mut moved) = (Vec::new(), false);
+        let (mut opening, mut images, mut moved) = (Vec::new(), BTreeMap::new(), false);
         for mut membership in options.memberships(&place)? {
             if place.joined.is_none() {
                 // What a program founded that knew no levels goes on without, until its members raise it.
                 membership.configuration.level = dir.identity().level;
             }
-            let image = behind.1.image(membership.group.id)?;
+            let stored = engine.image(membership.group.id, options.value_cache_bytes)?;
             let corrupt = |error| NodeError::Corrupt { group: membership.group.name.clone(), error };
+            let image = concur_replica::own_entries(&stored).map_err(corrupt)?;
+            images.insert(membership.group.id, stored.clone());
             let known = concur_replica::configuration_of(&image).map_err(corrupt)?;
             if let Some(known) = &known {
                 membership.configuration.level = known.level;
@@ -110,7 +114,7 @@ impl<M: StateMachine> Node<M> {
                 }
             }
             let records = recovered.groups.remove(&membership.group.id).unwrap_or_default();
-            opening.push((membership, Recovered { records, image }));
+            opening.push((membership, (Recovered { records, image }, stored)));
         }
         // Before any group is opened: what another system wrote reads as damage.
         if place.joined.is_none() {
@@ -124,7 +128,7 @@ impl<M: StateMachine> Node<M> {
             handles.insert(membership.group.name.clone(), handle);
             groups.push(opened);
         }
-        let behind = behind.0;
+        let (behind, engine_events) = Behind::start(engine, images).map_err(io("cannot start the thread of the state engine"))?;
         let (stores, synced, ready) = (BTreeMap::new(), Vec::new(), watch::channel(false).0);
         Ok(Self {
             options,
@@ -193,7 +197,7 @@ fn open_group<M: StateMachine>(
     options: &NodeOptions,
     group: &GroupOptions,
     settings: Settings,
-    recovered: Recovered,
+    (recovered, stored): (Recovered, EngineImage),
     machine: M,
     clock: &Clock,
     basics: &Basics,
@@ -203,7 +207,8 @@ fn open_group<M: StateMachine>(
     let begins = recovered.image.is_empty() && !settings.joins;
     let mut out = Output::default();
     let rng = Rng::new(random());
-    let started = Replica::start(settings, recovered, machine, clock.now(), clock.wall_ms(), rng, &mut out);
+    let start = || Replica::start_from(settings, recovered, Some(Arc::new(stored)), machine, clock.now(), clock.wall_ms(), rng, &mut out);
+    let started = engine::unless_state_lost(start)?;
     let replica = started.map_err(|error| NodeError::Corrupt { group: group.name.clone(), error })?;
     if begins {
         // Who is in is kept from the beginning: without it nobody could go on from this node alone.

@@ -102,6 +102,8 @@ pub struct NodeOptions {
     pub pending_commands_max: usize,
     /// Bytes of decided commands that are kept for members that lag.
     pub retained_bytes_max: usize,
+    /// How many bytes of its latest values each store keeps in memory. It reads the others from the disk.
+    pub value_cache_bytes: usize,
     /// How much the log grows before it is shortened.
     pub checkpoint_bytes: u64,
     /// Bytes of one segment of a log that is created.

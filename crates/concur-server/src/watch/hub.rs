@@ -360,10 +360,11 @@ impl Hub {
 
     /// Hands the changes of some revisions to the watchers that they concern.
     fn hand_out(&mut self, kv: &Kv, from: Revision, to: Revision) {
-        let Ok(history) = kv.history(from, to) else { return self.leave_all_behind() };
+        let Ok(history) = kv.changes_between(from, to) else { return self.leave_all_behind() };
+        let history: Vec<_> = history.collect();
         let mut concerned: BTreeMap<WatcherKey, Vec<usize>> = BTreeMap::new();
         let mut changes = Vec::new();
-        for record in history.flat_map(|revision| revision.records) {
+        for record in history.iter().flat_map(|(_, records)| records.iter()) {
             self.index.visit(record.key(), |key| concerned.entry(key).or_default().push(changes.len()));
             changes.push(Forms::new(record));
         }
@@ -437,14 +438,15 @@ impl Hub {
         }
         let (mut looked, mut bytes, mut chosen) = (0, 0, Vec::new());
         let mut next = self.revision.next();
-        let Ok(history) = kv.history(watcher.next, self.revision) else { return 1 };
-        for changes in history {
+        let Ok(history) = kv.changes_between(watcher.next, self.revision) else { return 1 };
+        for (revision, records) in history {
             if looked >= slice || bytes >= self.limits.response_bytes {
-                next = changes.revision;
+                next = revision;
                 break;
             }
-            looked += changes.records.len();
-            for record in changes.records.iter().filter(|r| watcher.interest.covers(r.key()) && watcher.wants(r)) {
+            // Large values take as long to read from the disk as many small ones.
+            looked += records.iter().map(|record| 1 + record.as_ref().len() / 4096).sum::<usize>();
+            for record in records.iter().filter(|r| watcher.interest.covers(r.key()) && watcher.wants(r)) {
                 let change = Forms::new(record).form(kv, watcher.prev_kv);
                 bytes += change.size();
                 chosen.push(change);

@@ -7,10 +7,11 @@
 //! were handed it as state; and a read knows exactly which commands it saw.
 
 use bytes::Bytes;
-use concur_core::{At, Change, Corrupt, Footprint, StateMachine, Wire};
+use concur_core::{At, Change, Corrupt, Footprint, StateMachine, StoredImage, Wire};
 use concur_kv::{Config, Kv, Ordering, Record, Revision};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A chain: 0 if ordered totally; a key's number if ordered per key.
 pub(crate) type ChainId = u8;
@@ -200,6 +201,10 @@ impl StateMachine for Witness {
             }
         }
         self.kv.load(&mut inner.into_iter())
+    }
+
+    fn stored_in(&mut self, image: Arc<dyn StoredImage>) {
+        self.kv.stored_in(image);
     }
 
     fn digest(&self) -> u64 {

@@ -5,9 +5,10 @@ use crate::checkers::ledger::Violation;
 use crate::nodes::id_of;
 use crate::world::World;
 use crate::world::events::Thing;
-use crate::world::local::Job;
+use crate::world::local::{Image, Job};
 use crate::world::node::{Lie, Node, Point, Process, QUIET_CHECKPOINTS};
-use concur_core::Ticket;
+use crate::world::stored::Stored;
+use concur_core::{StoredImage, Ticket};
 use concur_replica::{Event, Output, Settings, ViewAsk, ViewPart};
 use concur_store::log::{LogError, SECTOR};
 use std::time::Duration;
@@ -153,6 +154,11 @@ impl World<'_> {
         let idle = process.engine.is_empty();
         let running = process.replicas[group].as_mut().expect("only a running replica stores");
         let install = out.install.take().map(|install| running.collected.install(install));
+        if let Some(stored) = running.stored.as_mut().filter(|_| install.is_some()) {
+            *stored = Stored::new(Image::new(), stored.cache_bytes_max());
+            running.replica.stored_in(stored.clone());
+        }
+        let stored = running.stored.clone();
         for (replace, bulk) in [(true, install), (false, out.bulk.take())] {
             let Some(bulk) = bulk else { continue };
             if replace {
@@ -166,7 +172,7 @@ impl World<'_> {
                     job.changes.extend(bulk.changes);
                     job.frontier = frontier;
                 }
-                None => process.engine.push_back(Job { group, replace, changes: bulk.changes, frontier }),
+                None => process.engine.push_back(Job { group, replace, changes: bulk.changes, frontier, stored: stored.clone() }),
             }
         }
         if idle {

@@ -1,6 +1,7 @@
 //! What a machine has of one group: what is durable of it, and while a process runs, the replica that it drives.
 
 use crate::checkers::witness::Witness;
+use crate::world::stored::Stored;
 use bytes::Bytes;
 use concur_core::{Change, Epoch, Frontier, ReplicaId, Ticket, Time};
 use concur_peers::Configuration;
@@ -76,6 +77,8 @@ pub(crate) struct Running {
     pub(crate) views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
     /// The snapshot that it fetches, as far as it came.
     pub(crate) collected: Collected,
+    /// Where its state machine reads what is not in memory, if it does.
+    pub(crate) stored: Option<Arc<Stored>>,
     /// Requests that wait for a reply.
     pub(crate) tokens: BTreeMap<u64, Asked>,
     pub(crate) token_next: u64,
@@ -89,7 +92,7 @@ pub(crate) struct Running {
 
 impl Running {
     /// A replica that came up from so many bytes of records; the log that it may need begins there.
-    pub(crate) fn new(replica: Replica<Witness>, records_bytes: u64, checkpoint_at: u64) -> Self {
+    pub(crate) fn new(replica: Replica<Witness>, stored: Option<Arc<Stored>>, records_bytes: u64, checkpoint_at: u64) -> Self {
         Self {
             replica,
             offered: false,
@@ -100,6 +103,7 @@ impl Running {
             checkpoints_bytes: [records_bytes; 3],
             views: BTreeMap::new(),
             collected: Collected::default(),
+            stored,
             tokens: BTreeMap::new(),
             token_next: 0,
             epoch: Epoch(0),
@@ -155,6 +159,8 @@ pub(crate) struct Job {
     pub(crate) replace: bool,
     pub(crate) changes: Vec<Change>,
     pub(crate) frontier: Frontier,
+    /// Where the state machine sees these changes once they are written.
+    pub(crate) stored: Option<Arc<Stored>>,
 }
 
 impl Job {

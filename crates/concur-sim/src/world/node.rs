@@ -243,6 +243,9 @@ impl Node {
         let local = &mut self.locals[job.group];
         local.entered = local.entered.max(job.frontier.epoch);
         let frontier = job.frontier.clone();
+        if let Some(stored) = &job.stored {
+            job.clone().apply(&mut stored.entries());
+        }
         job.apply(&mut local.image);
         frontier
     }

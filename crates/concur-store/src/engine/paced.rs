@@ -1,144 +1,292 @@
-//! The engine's file, written in small steps.
+//! The engine's file, written in order and in small steps.
 //!
-//! A durable commit writes much at once. If the disk got it in one piece, every other sync would wait behind it: those of this node's log,
-//! and those of other nodes on the same disk. So this file is synced every [`STEP_BYTES`], and then leaves the disk alone for as long as
-//! the sync took. If somebody waits for the commit, such as a member that installs a snapshot, the steps are larger and it does not rest.
-//! Transactions stay as they are: one counts once its header is written, after everything else.
+//! redb writes one page at a time, in no order, and readers wait meanwhile. So its pages are only collected here. They go to the disk
+//! sorted, neighbours in one write, when a commit is to be durable or many have come.
+//!
+//! If the disk got them in one piece, every other sync would wait behind it: those of this node's log, and those of other nodes on the same
+//! disk. So the file is synced every [`STEP_BYTES`], and then left alone for as long as the sync took. If somebody waits for the commit,
+//! such as a member that installs a snapshot, the steps are larger and it does not rest. Transactions stay as they are: one counts once its
+//! header is written, after everything else.
+//!
+//! A page leaves memory when it is durable. After a failed write or sync nobody knows what the disk holds of the others, so the file is
+//! never written again and all later pages stay in memory. redb is not told, because it would refuse reads too. The engine asks after each
+//! commit ([`PacedFile::failure`]).
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::ops::Bound;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::ops::{Bound, Range};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
+const PAGE_BYTES: usize = 4096;
 /// How many bytes are written before a sync.
 const STEP_BYTES: usize = 512 << 10;
 /// The same if somebody waits.
-const HURRIED_STEP_BYTES: usize = 4 << 20;
+const HURRIED_STEP_BYTES: usize = 2 << 20;
 /// The longest pause.
 const REST_MAX: Duration = Duration::from_millis(20);
-
-/// What the engine and its file tell each other.
-#[derive(Debug, Default)]
-pub(super) struct Pace {
-    /// Whether somebody waits.
-    pub(super) hurried: AtomicBool,
-    /// The longest synchronisation since it was asked for last, in nanoseconds; 0: there was none.
-    slowest_ns: AtomicU64,
-}
-
-impl Pace {
-    pub(super) fn slowest(&self) -> Option<Duration> {
-        Some(self.slowest_ns.swap(0, Ordering::Relaxed)).filter(|ns| *ns > 0).map(Duration::from_nanos)
-    }
-}
+/// So many collected bytes are written after a transaction, and so many in the middle of one.
+const COLLECTED_BYTES: usize = 4 << 20;
+const COLLECTED_BYTES_MAX: usize = 64 << 20;
 
 /// The file. See the [module](self).
+#[derive(Debug, Clone)]
+pub(super) struct PacedFile(Arc<Shared>);
+
 #[derive(Debug)]
-pub(super) struct PacedFile {
+struct Shared {
     file: FileBackend,
-    /// How many bytes were written since the last sync.
-    written: AtomicUsize,
-    pace: Arc<Pace>,
-    /// A sync failed. From then on nobody knows what the disk holds, whatever it answers later.
-    failed: AtomicBool,
+    collected: Mutex<Collected>,
+    /// Held while the file changes. It has the pages of one write.
+    writing: Mutex<Vec<u8>>,
+    /// Whether somebody waits.
+    hurried: AtomicBool,
+    /// The longest sync since it was asked for last, in nanoseconds; 0: there was none.
+    slowest_ns: AtomicU64,
+    failure: OnceLock<io::Error>,
+}
+
+#[derive(Debug)]
+struct Collected {
+    /// The pages that are not durable, by offset.
+    pages: BTreeMap<u64, Arc<[u8]>>,
+    /// The length that redb knows, and how much of that the file has. They differ only after a failure.
+    bytes: u64,
+    file_bytes: u64,
 }
 
 impl PacedFile {
-    pub(super) fn new(file: File, pace: Arc<Pace>) -> Result<Self, DatabaseError> {
-        Ok(Self { file: FileBackend::new(file)?, written: AtomicUsize::new(0), pace, failed: AtomicBool::new(false) })
+    /// It begins in a hurry.
+    pub(super) fn new(file: File) -> Result<Self, DatabaseError> {
+        let bytes = file.metadata()?.len();
+        Ok(Self(Arc::new(Shared {
+            file: FileBackend::new(file)?,
+            collected: Mutex::new(Collected { pages: BTreeMap::new(), bytes, file_bytes: bytes }),
+            writing: Mutex::default(),
+            hurried: AtomicBool::new(true),
+            slowest_ns: AtomicU64::new(0),
+            failure: OnceLock::new(),
+        })))
     }
 
-    fn sound(&self) -> io::Result<()> {
-        if self.failed.load(Ordering::Acquire) { Err(io::Error::other("an earlier write did not become durable")) } else { Ok(()) }
+    pub(super) fn hurry(&self, hurried: bool) {
+        self.0.hurried.store(hurried, Ordering::Relaxed);
+    }
+
+    pub(super) fn slowest(&self) -> Option<Duration> {
+        Some(self.0.slowest_ns.swap(0, Ordering::Relaxed)).filter(|ns| *ns > 0).map(Duration::from_nanos)
+    }
+
+    /// Why nothing becomes durable any more, if so.
+    pub(super) fn failure(&self) -> Option<&io::Error> {
+        self.0.failure.get()
+    }
+
+    /// Gives the file up. The first reason stays.
+    pub(super) fn fail(&self, error: io::Error) {
+        drop(self.0.failure.set(error));
+    }
+
+    /// Whether enough was collected to be worth a [`flush`](Self::flush).
+    pub(super) fn has_collected(&self) -> bool {
+        lock(&self.0.collected).pages.len() * PAGE_BYTES >= COLLECTED_BYTES
+    }
+
+    /// Makes everything durable, or gives the file up.
+    pub(super) fn flush(&self) {
+        let mut run = lock(&self.0.writing);
+        while self.failure().is_none() {
+            let hurried = self.0.hurried.load(Ordering::Relaxed);
+            match self.step(if hurried { HURRIED_STEP_BYTES } else { STEP_BYTES }, &mut run) {
+                Err(error) => self.fail(error),
+                Ok(_) if lock(&self.0.collected).pages.is_empty() => return,
+                Ok(_) if hurried => {}
+                Ok(took) => thread::sleep(took.min(REST_MAX)),
+            }
+        }
+    }
+
+    /// Writes and syncs the first pages. Returns how long the sync took.
+    fn step(&self, bytes: usize, run: &mut Vec<u8>) -> io::Result<Duration> {
+        let pages: Vec<_> = lock(&self.0.collected).pages.iter().take(bytes / PAGE_BYTES).map(|(at, page)| (*at, page.clone())).collect();
+        for neighbours in pages.chunk_by(|(before, _), (at, _)| before + PAGE_BYTES as u64 == *at) {
+            run.clear();
+            neighbours.iter().for_each(|(_, page)| run.extend_from_slice(page));
+            self.0.file.write(neighbours[0].0, run)?;
+        }
+        let began = Instant::now();
+        self.0.file.sync_data()?;
+        let took = began.elapsed();
+        self.0.slowest_ns.fetch_max(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
+        let mut collected = lock(&self.0.collected);
+        for (at, page) in &pages {
+            // A reader that needs room in redb's cache may have written the page again.
+            if collected.pages.get(at).is_some_and(|present| Arc::ptr_eq(present, page)) {
+                collected.pages.remove(at);
+            }
+        }
+        Ok(took)
     }
 }
 
 impl StorageBackend for PacedFile {
     fn len(&self) -> io::Result<u64> {
-        self.file.len()
+        Ok(lock(&self.0.collected).bytes)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
+        let (collected, end) = (lock(&self.0.collected), offset.saturating_add(out.len() as u64));
+        if end > collected.bytes {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let newer: Vec<_> = collected.pages.range(page_of(offset)..end).map(|(at, page)| (*at, page.clone())).collect();
+        let (in_file, beyond) = out.split_at_mut((collected.file_bytes.clamp(offset, end) - offset) as usize);
+        drop(collected);
+        if ((newer.len() * PAGE_BYTES) as u64) < end - page_of(offset) {
+            self.0.file.read(offset, in_file)?;
+            beyond.fill(0);
+        }
+        for (at, page) in newer {
+            let (of_page, of_out) = overlap(at, offset..end);
+            out[of_out].copy_from_slice(&page[of_page]);
+        }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.sound()?;
-        self.file.set_len(len)
+        let _writing = lock(&self.0.writing);
+        let is_set = self.failure().is_none() && self.0.file.set_len(len).map_err(|error| self.fail(error)).is_ok();
+        let mut collected = lock(&self.0.collected);
+        drop(collected.pages.split_off(&len));
+        (collected.bytes, collected.file_bytes) = (len, if is_set { len } else { collected.file_bytes.min(len) });
+        Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.sound()?;
-        self.written.store(0, Ordering::Relaxed);
-        let began = Instant::now();
-        self.file.sync_data().inspect_err(|_| self.failed.store(true, Ordering::Release))?;
-        let took = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.pace.slowest_ns.fetch_max(took.max(1), Ordering::Relaxed);
+        self.flush();
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.sound()?;
-        self.file.write(offset, data)?;
-        let hurried = self.pace.hurried.load(Ordering::Relaxed);
-        let step_bytes = if hurried { HURRIED_STEP_BYTES } else { STEP_BYTES };
-        if self.written.fetch_add(data.len(), Ordering::Relaxed) + data.len() >= step_bytes {
-            let began = Instant::now();
-            self.sync_data()?;
-            if !hurried {
-                thread::sleep(began.elapsed().min(REST_MAX));
-            }
+        let (end, mut pages) = (offset + data.len() as u64, 0);
+        for at in (page_of(offset)..end).step_by(PAGE_BYTES) {
+            let (of_page, of_data) = overlap(at, offset..end);
+            let page = if of_page.len() == PAGE_BYTES {
+                Arc::from(&data[of_data])
+            } else {
+                let mut page = vec![0; PAGE_BYTES];
+                self.read(at, &mut page)?;
+                page[of_page].copy_from_slice(&data[of_data]);
+                Arc::from(page)
+            };
+            let mut collected = lock(&self.0.collected);
+            collected.pages.insert(at, page);
+            pages = collected.pages.len();
+        }
+        if pages * PAGE_BYTES >= COLLECTED_BYTES_MAX {
+            self.flush();
         }
         Ok(())
     }
 
     fn close(&self) -> io::Result<()> {
-        self.file.close()
+        self.flush();
+        self.0.file.close()
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.file.try_lock_range(start, end)
+        self.0.file.try_lock_range(start, end)
     }
 
     fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.file.try_lock_shared_range(start, end)
+        self.0.file.try_lock_shared_range(start, end)
     }
 
     fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.file.lock_range(start, end)
+        self.0.file.lock_range(start, end)
     }
 
     fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.file.lock_shared_range(start, end)
+        self.0.file.lock_shared_range(start, end)
     }
 
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.file.unlock_range(start, end)
+        self.0.file.unlock_range(start, end)
     }
 
     fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.file.query_lock_range(start, end)
+        self.0.file.query_lock_range(start, end)
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+/// No change can panic half-way, so a poisoned lock still guards a consistent state.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn page_of(offset: u64) -> u64 {
+    offset - offset % PAGE_BYTES as u64
+}
+
+/// The bytes that a page and a span of the file share, counted from the start of each.
+fn overlap(page: u64, span: Range<u64>) -> (Range<usize>, Range<usize>) {
+    let (start, end) = (page.max(span.start), (page + PAGE_BYTES as u64).min(span.end));
+    ((start - page) as usize..(end - page) as usize, (start - span.start) as usize..(end - span.start) as usize)
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::Scratch;
+    use concur_core::Rng;
 
     #[test]
-    fn failed_sync_is_never_followed_by_success() {
+    fn reads_see_every_write_and_a_failed_file_never_changes() {
+        let scratch = Scratch::new("paced");
+        let path = scratch.path().join("file");
+        let file = PacedFile::new(File::create_new(&path).expect("creates")).expect("a file");
+        let (mut model, mut durable, mut rng) = (Vec::new(), Vec::new(), Rng::new(5));
+        file.hurry(false);
+        for round in 0..12 {
+            if round == 6 {
+                file.fail(io::ErrorKind::StorageFull.into());
+            }
+            model.resize(PAGE_BYTES * rng.between(200, 400) as usize, 0);
+            file.set_len(model.len() as u64).expect("resizes");
+            for byte in 1..100 {
+                let [written, read] = [(); 2].map(|()| {
+                    let start = rng.below(model.len() as u64) as usize;
+                    start..model.len().min(start + rng.below(30_000) as usize)
+                });
+                model[written.clone()].fill(byte);
+                file.write(written.start as u64, &model[written]).expect("writes");
+                let mut found = vec![0xff; read.len()];
+                file.read(read.start as u64, &mut found).expect("reads");
+                assert!(found == model[read], "round {round}");
+            }
+            file.flush();
+            if round < 6 {
+                durable.clone_from(&model);
+            }
+            assert!(std::fs::read(&path).expect("reads") == durable, "round {round}");
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn failed_sync_gives_the_file_up() {
         // This file takes every write and cannot make any durable.
-        let file = File::options().read(true).write(true).open("/dev/null").expect("there is one");
-        let file = PacedFile::new(file, Arc::default()).expect("a file");
-        file.write(0, &[1; 4096]).expect("less than a step");
-        file.write(4096, &[1; STEP_BYTES]).expect_err("a step ends with a synchronisation");
-        let later = [file.sync_data(), file.write(0, &[1]), file.set_len(1)];
-        assert!(later.iter().all(|said| said.as_ref().is_err_and(|error| error.to_string().contains("earlier"))), "{later:?}");
+        let file = PacedFile::new(File::options().read(true).write(true).open("/dev/null").expect("there is one")).expect("a file");
+        file.write(0, &[1; PAGE_BYTES]).expect("is collected");
+        assert!(file.failure().is_none());
+        file.flush();
+        assert!(file.failure().is_some());
+        assert_eq!(lock(&file.0.collected).pages.len(), 1);
     }
 }

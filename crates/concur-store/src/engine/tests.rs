@@ -2,6 +2,8 @@
 
 use std::sync::mpsc::{self, Receiver};
 
+use concur_core::StoredImage;
+
 use super::*;
 use crate::testing::Scratch;
 
@@ -127,22 +129,74 @@ fn restart_keeps_durable_writes_and_drops_unfinished_installs() {
 }
 
 #[test]
-fn create_replaces_an_existing_file_atomically() {
+fn rewrite_replaces_the_file_atomically() {
     let scratch = Scratch::new("engine-anew");
     let path = scratch.path().join("state.redb");
-    let mut old = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
-    old.apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
-    let reader = old.reader();
+    let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
+    engine.apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
+    let view = engine.reader().view(G).expect("views").expect("there is a state");
+    engine.apply(&[write(G, &[("b", Some("2"))], "m2")], false).expect("applies");
     // A directory that cannot be removed blocks the temporary name.
     let temporary = path.with_extension("new");
     std::fs::create_dir_all(temporary.join("full")).expect("creates");
-    assert!(RedbEngine::create(&path, CACHE_BYTES, &[write(G, &[("b", Some("2"))], "m2")]).is_err());
+    engine.rewrite(u64::MAX).expect_err("it cannot create the file");
+    assert_eq!(after_a_crash(&path), "m1: a=1");
     std::fs::remove_dir_all(&temporary).expect("removes");
-    let new = RedbEngine::create(&path, CACHE_BYTES, &[write(G, &[("b", Some("2"))], "m2")]).expect("creates");
-    assert_eq!([shown(&*reader, G), shown(&*new.reader(), G)], ["m1: a=1", "m2: b=2"]);
-    drop((old, reader, new));
-    assert_eq!(shown(&*RedbEngine::open(&path, CACHE_BYTES).expect("opens").reader(), G), "m2: b=2");
-    assert!(!RedbEngine::discard_unfinished(&path).expect("reads"));
+    engine.begin_install(G).expect("begins");
+    engine.install(G, &bulk(&[("x", Some("1"))])).expect("installs");
+    engine.rewrite(u64::MAX).expect("rewrites");
+    assert_eq!(after_a_crash(&path), "m2: a=1 b=2");
+    assert_eq!(view.entries().expect("reads").collect::<Vec<_>>(), [Ok((bytes("a"), bytes("1")))]);
+    engine.finish_install(G, &bytes("m3")).expect("finishes");
+    assert_eq!(after_a_crash(&path), "m3: x=1");
+}
+
+/// What a start would find if the process were killed.
+fn after_a_crash(path: &std::path::Path) -> String {
+    let copy = path.with_file_name("crashed.redb");
+    std::fs::copy(path, &copy).expect("copies");
+    shown(&*RedbEngine::open(&copy, CACHE_BYTES).expect("opens").reader(), G)
+}
+
+#[test]
+fn stalled_engine_is_read_and_reports_nothing_durable() {
+    let scratch = Scratch::new("engine-stalled");
+    let path = scratch.path().join("state.redb");
+    let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
+    engine.apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
+    let image = engine.image(G, 0).expect("reads");
+    engine.fill_disk();
+    let (sender, events) = mpsc::channel();
+    let thread = EngineThread::spawn(engine, EngineOptions::default(), move |event| drop(sender.send(event))).expect("starts");
+    let run = |commands: Vec<EngineCommand>| -> Vec<_> {
+        commands.into_iter().chain([EngineCommand::Tell(0)]).for_each(|command| thread.submit(command).expect("there is room"));
+        let before = events.iter().take_while(|event| !matches!(event, EngineEvent::Told(..)));
+        before.filter(|event| !matches!(event, EngineEvent::Written(..) | EngineEvent::Synced(_))).collect()
+    };
+    let told = run(vec![EngineCommand::Write(write(G, &[("b", Some("2"))], "m2")), EngineCommand::Sync, EngineCommand::Rewrite(0)]);
+    assert!(matches!(&told[..], [EngineEvent::Stalled(a), EngineEvent::Rewritten(Err(b))] if a.full && b.full), "{told:?}");
+    assert_eq!((image.get(b"b"), after_a_crash(&path)), (Ok(Some(bytes("2"))), "m1: a=1".into()));
+    assert_eq!(run(vec![EngineCommand::Rewrite(u64::MAX)]), [EngineEvent::Durable(G, bytes("m2")), EngineEvent::Rewritten(Ok(()))]);
+    assert_eq!((image.get(b"a"), after_a_crash(&path)), (Ok(Some(bytes("1"))), "m2: a=1 b=2".into()));
+}
+
+#[test]
+fn image_shows_one_generation_only() {
+    let scratch = Scratch::new("engine-image");
+    let mut engine = RedbEngine::open(&scratch.path().join("state.redb"), CACHE_BYTES).expect("opens");
+    let first = engine.image(G, 0).expect("reads");
+    let images = [first.clone(), first.following(), first.following().following()];
+    let seen = || images.each_ref().map(|image| image.get(b"k").expect("reads").unwrap_or_default());
+    engine.apply(&[write(G, &[("k", Some("0"))], "m1")], false).expect("applies");
+    for (value, expected) in [("1", ["0", "1", ""]), ("2", ["0", "", "2"])] {
+        engine.give_up_install(G).expect("gives up");
+        engine.begin_install(G).expect("begins");
+        engine.install(G, &bulk(&[("k", Some(value))])).expect("installs");
+        assert_eq!(seen(), expected);
+    }
+    engine.finish_install(G, &bytes("m2")).expect("finishes");
+    engine.apply(&[write(G, &[("k", Some("3"))], "m3")], false).expect("applies");
+    assert_eq!(seen(), ["", "", "3"]);
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Runs an engine on its own thread.
 //!
-//! Commands come through a queue that is bounded in number and in bytes. If it is full, a command is handed back and its owner keeps it (a
-//! set of dirty keys absorbs more). Writes that wait together become one transaction. A transaction is durable after so many bytes or
+//! Commands come through a queue that is bounded in number and in bytes. If it is full, a command is handed back and its owner keeps it.
+//! Writes that wait together become one transaction. A transaction is durable after so many bytes or
 //! transactions, or on request. There is no timer: whoever wants one sends [`EngineCommand::Sync`].
 //!
-//! The first error is reported once. From then on every command is refused, and what waited is dropped.
+//! While the engine is stalled, commands are carried out and nothing is reported durable.
+//! Any other error is reported once. From then on every command is refused, and what waited is dropped.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -75,8 +76,12 @@ pub enum EngineCommand {
     FinishInstall(GroupId, Bytes),
     /// Report [`EngineEvent::Told`] when everything before is done.
     Tell(u64),
-    /// Return unused space to the file system, and report whether that was done.
+    /// Return unused space to the file system, and report whether that was done. Readers wait meanwhile.
     Compact(u64),
+    /// The same by a new file, for which no reader waits, if that fits into so many free bytes.
+    Defragment(u64, u64),
+    /// End a stall by a new file, if that fits into so many free bytes.
+    Rewrite(u64),
 }
 
 /// What the thread reports. The callback runs on the engine's thread, so pass the event on and return.
@@ -90,6 +95,10 @@ pub enum EngineEvent {
     Told(u64, bool),
     /// A transaction is durable. This is how long the slowest of its syncs took.
     Synced(Duration),
+    /// The disk has refused a write: see [`Engine::stalled`].
+    Stalled(EngineError),
+    /// The answer to [`EngineCommand::Rewrite`].
+    Rewritten(Result<(), EngineError>),
     /// The engine failed. This is the last event.
     Failed(EngineError),
 }
@@ -133,6 +142,7 @@ impl EngineThread {
             unsynced: BTreeMap::new(),
             unsynced_bytes: 0,
             unsynced_transactions: 0,
+            stalled: false,
         };
         let thread = thread::Builder::new().name("engine".into()).spawn(move || worker.run())?;
         let queue_bytes_max = options.queue_bytes_max;
@@ -203,6 +213,8 @@ struct Worker<E, R> {
     unsynced: BTreeMap<GroupId, Bytes>,
     unsynced_bytes: usize,
     unsynced_transactions: usize,
+    /// Whether a stall was reported.
+    stalled: bool,
 }
 
 impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
@@ -249,7 +261,7 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         self.unsynced_bytes += bytes;
         self.unsynced_transactions += 1;
         let durable = self.unsynced_bytes >= self.options.sync_bytes || self.unsynced_transactions >= self.options.sync_transactions;
-        self.engine.apply(&writes, durable)?;
+        self.call(|engine| engine.apply(&writes, durable))?;
         let marks: BTreeMap<GroupId, Bytes> = writes.into_iter().map(|write| (write.group, write.mark)).collect();
         for (group, mark) in marks {
             (self.report)(EngineEvent::Written(group, mark.clone()));
@@ -276,7 +288,7 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
                 Err(_) => break,
             }
         }
-        self.engine.install(group, &bulk)?;
+        self.call(|engine| engine.install(group, &bulk))?;
         Ok(next)
     }
 
@@ -286,7 +298,7 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
             EngineCommand::Write(write) => return self.write(write),
             EngineCommand::Install(group, bulk) => return self.install(group, bulk),
             EngineCommand::Replace(write) => {
-                self.engine.replace(&write)?;
+                self.call(|engine| engine.replace(&write))?;
                 (self.report)(EngineEvent::Written(write.group, write.mark.clone()));
                 self.unsynced.insert(write.group, write.mark);
             }
@@ -294,13 +306,29 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
             EngineCommand::Tell(number) => (self.report)(EngineEvent::Told(number, true)),
             EngineCommand::Compact(number) => {
                 self.sync()?;
-                let done = self.engine.compact()?;
+                // It would move the whole state into memory.
+                let done = !self.stalled && self.call(E::compact)?;
                 (self.report)(EngineEvent::Told(number, done));
             }
-            EngineCommand::BeginInstall(group) => self.engine.begin_install(group)?,
-            EngineCommand::GiveUpInstall(group) => self.engine.give_up_install(group)?,
+            EngineCommand::Defragment(number, free_bytes) => {
+                if self.stalled || self.engine.is_viewed() || self.engine.rewrite(free_bytes).is_err() {
+                    return self.carry_out(EngineCommand::Compact(number));
+                }
+                self.synced();
+                (self.report)(EngineEvent::Told(number, true));
+            }
+            EngineCommand::Rewrite(free_bytes) => {
+                let rewritten = self.engine.rewrite(free_bytes);
+                if rewritten.is_ok() {
+                    self.stalled = false;
+                    self.synced();
+                }
+                (self.report)(EngineEvent::Rewritten(rewritten));
+            }
+            EngineCommand::BeginInstall(group) => self.call(|engine| engine.begin_install(group))?,
+            EngineCommand::GiveUpInstall(group) => self.call(|engine| engine.give_up_install(group))?,
             EngineCommand::FinishInstall(group, mark) => {
-                self.engine.finish_install(group, &mark)?;
+                self.call(|engine| engine.finish_install(group, &mark))?;
                 (self.report)(EngineEvent::Written(group, mark.clone()));
                 self.unsynced.insert(group, mark);
                 self.synced();
@@ -309,18 +337,34 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         Ok(None)
     }
 
+    /// Calls the engine, and goes on if it is only stalled.
+    fn call<T: Default>(&mut self, call: impl FnOnce(&mut E) -> Result<T, EngineError>) -> Result<T, EngineError> {
+        match call(&mut self.engine) {
+            Err(error) if self.engine.stalled().as_ref() == Some(&error) => {
+                if !std::mem::replace(&mut self.stalled, true) {
+                    (self.report)(EngineEvent::Stalled(error));
+                }
+                Ok(T::default())
+            }
+            result => result,
+        }
+    }
+
     fn sync(&mut self) -> Result<(), EngineError> {
         if !self.unsynced.is_empty() {
-            self.engine.apply(&[], true)?;
+            self.call(|engine| engine.apply(&[], true))?;
         }
         self.synced();
         Ok(())
     }
 
-    /// Reports that everything applied is durable.
+    /// Reports that everything applied is durable, unless the engine is stalled.
     fn synced(&mut self) {
         self.unsynced_bytes = 0;
         self.unsynced_transactions = 0;
+        if self.stalled {
+            return;
+        }
         if let Some(took) = self.engine.slowest_sync() {
             (self.report)(EngineEvent::Synced(took));
         }
@@ -339,6 +383,8 @@ fn command_bytes(command: &EngineCommand) -> usize {
         | EngineCommand::BeginInstall(_)
         | EngineCommand::GiveUpInstall(_)
         | EngineCommand::Tell(_)
+        | EngineCommand::Defragment(..)
+        | EngineCommand::Rewrite(_)
         | EngineCommand::Compact(_) => COMMAND_BYTES,
     }
 }

@@ -1,11 +1,9 @@
 //! What the state engine has still to write: off the reply path, in small bulks.
 //!
-//! Changes gather here, later ones over earlier ones, and go to the engine's thread when enough have, or at the next tick. When
-//! its queue is full they gather on; beyond [`GATHERED_BYTES_MAX`] clients' commands are refused until it has caught up.
+//! Changes gather here, and go to the engine's thread when there are enough, or at the next tick. While its queue is full they go on
+//! gathering; beyond [`GATHERED_BYTES_MAX`] the node refuses clients' commands until the engine has caught up.
 //!
-//! An engine that failed is left, and what changes is dropped: memory has the whole state, and the log what the engine lacks. Where it
-//! failed for want of room the whole state is written into a new file once there is some ([`Behind::write_anew`]); meanwhile changes
-//! gather again.
+//! If the engine has failed, changes are dropped: memory and the log keep what it lacks.
 //!
 //! A state machine that reports everything is asked only when the engine has nothing else to do, and so seldom that going through
 //! its state takes little of the node's time: at most two copies of the state wait here.
@@ -13,17 +11,14 @@
 use bytes::Bytes;
 use concur_core::{Change, GroupId, StateMachine, Wire};
 use concur_replica::{Bulk, Install, Replica, SnapshotPart};
-use concur_store::engine::{EngineCommand, EngineError, EngineEvent, EngineOptions, EngineRead, EngineThread, RedbEngine, Refused, Write};
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::io;
-use std::path::{Path, PathBuf};
+use concur_store::engine::{
+    EngineCommand, EngineError, EngineEvent, EngineImage, EngineOptions, EngineRead, EngineThread, RedbEngine, Refused, Write,
+};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Bytes of the engine's cache: the state is in memory anyway.
-const CACHE_BYTES: usize = 16 << 20;
 /// Changes of this many bytes go to the engine without waiting for a tick.
 const BULK_BYTES: usize = 256 << 10;
 /// More than this waits only if the engine cannot keep up.
@@ -35,104 +30,60 @@ const REST_MAX: Duration = Duration::from_secs(10);
 /// What one group changed.
 #[derive(Default)]
 struct Gathered {
-    changes: HashMap<Bytes, Option<Bytes>>,
+    changes: Vec<(Bytes, Option<Bytes>)>,
     bytes: usize,
     mark: Bytes,
     /// The changes are the whole state.
     whole: bool,
 }
 
-/// Where the engine is.
-enum Place {
-    Here(EngineThread),
-    /// It failed.
-    Lost,
-    /// A new one is being written, on a thread of its own.
-    Coming(Coming),
-}
-
-/// A new engine, and where each group stands in it.
-struct Coming {
-    thread: Option<JoinHandle<Result<RedbEngine, EngineError>>>,
-    marks: Vec<(GroupId, Bytes)>,
-}
-
-impl Drop for Coming {
-    /// Nobody writes into a directory that another process may have opened since.
-    fn drop(&mut self) {
-        drop(self.thread.take().map(JoinHandle::join));
-    }
-}
-
 /// Everything that the engine has still to write.
 pub(crate) struct Behind {
-    place: Place,
-    path: PathBuf,
-    events: mpsc::UnboundedSender<EngineEvent>,
+    engine: EngineThread,
+    failed: bool,
     gathered: BTreeMap<GroupId, Gathered>,
     /// Commands that the engine's queue had no room for, in order.
     commands: VecDeque<EngineCommand>,
     unsynced: bool,
-    /// How many entries the engine has collected of the snapshot that a group fetches.
-    collected: BTreeMap<GroupId, usize>,
+    /// The state of each group that was begun last: the one that it started with, or a snapshot.
+    images: BTreeMap<GroupId, EngineImage>,
+    /// The groups whose snapshot the engine is collecting.
+    collecting: BTreeSet<GroupId>,
     /// Until when machines that report everything are left alone.
     rests: BTreeMap<GroupId, Instant>,
 }
 
 impl Behind {
-    /// Opens the engine in this file, and answers what it reports too.
-    pub(crate) fn open(path: &Path) -> Result<(Self, mpsc::UnboundedReceiver<EngineEvent>), EngineError> {
-        let engine = RedbEngine::open(path, CACHE_BYTES)?;
+    /// Gives an engine its thread, and returns its reports too. `images` has the state of every group.
+    pub(crate) fn start(
+        engine: RedbEngine,
+        images: BTreeMap<GroupId, EngineImage>,
+    ) -> std::io::Result<(Self, mpsc::UnboundedReceiver<EngineEvent>)> {
         let (events, receiver) = mpsc::unbounded_channel();
-        let place = Place::Here(spawn(engine, events.clone())?);
-        let (gathered, commands, collected, rests) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new(), BTreeMap::new());
-        Ok((Self { place, path: path.to_owned(), events, gathered, commands, unsynced: false, collected, rests }, receiver))
+        let report = move |event| {
+            if !matches!(event, EngineEvent::Written(..)) {
+                let _ = events.send(event);
+            }
+        };
+        let engine = EngineThread::spawn(engine, EngineOptions::default(), report)?;
+        let (gathered, commands, collecting, rests) = Default::default();
+        Ok((Self { engine, failed: false, gathered, commands, unsynced: false, images, collecting, rests }, receiver))
     }
 
-    /// Leaves an engine that failed.
+    /// Sends nothing more to an engine that has failed.
     pub(crate) fn leave_engine(&mut self) {
-        self.place = Place::Lost;
+        self.failed = true;
         self.gathered.clear();
         self.commands.clear();
-        self.collected.clear();
-        self.unsynced = false;
     }
 
-    /// Begins to write the whole state of every group into a file that takes the place of the lost engine's. What changes from now on
-    /// gathers for it.
-    pub(crate) fn write_anew(&mut self, states: Vec<Write>) -> Result<(), EngineError> {
-        let (path, marks) = (self.path.clone(), states.iter().map(|state| (state.group, state.mark.clone())).collect());
-        let thread = thread::Builder::new().name("engine-anew".into()).spawn(move || RedbEngine::create(&path, CACHE_BYTES, &states));
-        self.place = Place::Coming(Coming { thread: Some(thread.map_err(no_thread)?), marks });
-        Ok(())
-    }
-
-    /// Whether a new engine is being written.
-    pub(crate) fn is_coming(&self) -> bool {
-        matches!(self.place, Place::Coming(_))
-    }
-
-    /// Takes over the new engine once it is whole, and answers where each group stands in it, durably.
-    pub(crate) fn arrive(&mut self) -> Option<Result<Vec<(GroupId, Bytes)>, EngineError>> {
-        let Place::Coming(coming) = &mut self.place else { return None };
-        let thread = coming.thread.take_if(|thread| thread.is_finished())?;
-        let marks = std::mem::take(&mut coming.marks);
-        let made = thread.join().unwrap_or_else(|_| Err(no_thread(io::Error::other("it panicked"))));
-        match made.and_then(|engine| spawn(engine, self.events.clone())) {
-            Ok(engine) => {
-                self.place = Place::Here(engine);
-                Some(Ok(marks))
-            }
-            Err(error) => {
-                self.leave_engine();
-                Some(Err(error))
-            }
-        }
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failed
     }
 
     /// Adds what a group changed.
     pub(crate) fn write(&mut self, group: GroupId, bulk: Bulk) -> Result<(), EngineError> {
-        if matches!(self.place, Place::Lost) {
+        if self.failed {
             return Ok(());
         }
         let gathered = self.gathered.entry(group).or_default();
@@ -141,7 +92,7 @@ impl Behind {
         }
         for change in bulk.changes {
             gathered.bytes += change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + 32;
-            gathered.changes.insert(change.key, change.value);
+            gathered.changes.push((change.key, change.value));
         }
         gathered.mark = bulk.mark.to_bytes();
         if gathered.bytes >= BULK_BYTES { self.flush() } else { Ok(()) }
@@ -154,8 +105,7 @@ impl Behind {
         replica: &mut Replica<M>,
         now: Option<Instant>,
     ) -> Result<(), EngineError> {
-        let Place::Here(engine) = &self.place else { return Ok(()) };
-        let is_busy = || !self.commands.is_empty() || engine.queued_bytes() > 0;
+        let is_busy = || self.failed || !self.commands.is_empty() || self.engine.queued_bytes() > 0;
         if now.is_some_and(|now| self.rests.get(&group).is_some_and(|until| now < *until) || is_busy()) {
             return Ok(());
         }
@@ -167,16 +117,19 @@ impl Behind {
     }
 
     /// Has the engine collect a part of a snapshot that a group fetches, so that little is left to do when the last one is there.
-    pub(crate) fn collect(&mut self, group: GroupId, part: SnapshotPart) -> Result<(), EngineError> {
-        if !matches!(self.place, Place::Here(_)) {
-            return Ok(());
-        }
+    pub(crate) fn collect<M: StateMachine>(
+        &mut self,
+        group: GroupId,
+        part: SnapshotPart,
+        replica: &mut Replica<M>,
+    ) -> Result<(), EngineError> {
         if part.first {
-            self.collected.insert(group, 0);
+            let image = self.images[&group].following();
+            replica.fetched_into(Arc::new(image.clone()));
+            self.images.insert(group, image);
+            self.collecting.insert(group);
             self.commands.push_back(EngineCommand::BeginInstall(group));
         }
-        let Some(count) = self.collected.get_mut(&group) else { return Ok(()) };
-        *count += part.entries.len();
         let entries = part.entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
         self.commands.push_back(EngineCommand::Install(group, entries));
         self.submit()
@@ -184,7 +137,7 @@ impl Behind {
 
     /// A group fetches no snapshot any more: what was collected of one is dropped.
     pub(crate) fn collect_no_more(&mut self, group: GroupId) -> Result<(), EngineError> {
-        if self.collected.remove(&group).is_none() {
+        if !self.collecting.remove(&group) {
             return Ok(());
         }
         self.commands.push_back(EngineCommand::GiveUpInstall(group));
@@ -196,17 +149,15 @@ impl Behind {
         !self.commands.is_empty()
     }
 
-    /// Replaces a group's state by the snapshot that was collected; by `whole` if the engine did not collect it all, because it failed meanwhile.
-    pub(crate) fn install(&mut self, group: GroupId, install: Install, whole: impl FnOnce() -> Bulk) -> Result<(), EngineError> {
-        if matches!(self.place, Place::Lost) {
-            return Ok(());
-        }
-        if self.collected.get(&group) != Some(&install.entries) {
-            self.collect_no_more(group)?;
-            self.write(group, whole())?;
-            return self.sync();
-        }
-        self.collected.remove(&group);
+    /// Replaces a group's state by the snapshot that was collected.
+    pub(crate) fn install<M: StateMachine>(
+        &mut self,
+        group: GroupId,
+        install: Install,
+        replica: &mut Replica<M>,
+    ) -> Result<(), EngineError> {
+        replica.stored_in(Arc::new(self.images[&group].clone()));
+        self.collecting.remove(&group);
         self.gathered.remove(&group);
         self.commands.push_back(EngineCommand::FinishInstall(group, install.mark.to_bytes()));
         self.submit()
@@ -215,7 +166,7 @@ impl Behind {
     /// Hands everything that gathered to the engine.
     pub(crate) fn flush(&mut self) -> Result<(), EngineError> {
         self.submit()?;
-        if !self.commands.is_empty() || !matches!(self.place, Place::Here(_)) {
+        if !self.commands.is_empty() {
             return Ok(());
         }
         self.gather_up();
@@ -225,7 +176,7 @@ impl Behind {
     /// Puts everything that gathered behind the commands that wait.
     fn gather_up(&mut self) {
         for (group, gathered) in std::mem::take(&mut self.gathered) {
-            let write = Write { group, bulk: gathered.changes.into_iter().collect(), mark: gathered.mark };
+            let write = Write { group, bulk: gathered.changes, mark: gathered.mark };
             self.commands.push_back(if gathered.whole { EngineCommand::Replace(write) } else { EngineCommand::Write(write) });
             self.unsynced = true;
         }
@@ -240,23 +191,16 @@ impl Behind {
         self.submit()
     }
 
-    /// Has the engine say under this number when it has all that was handed over and gathered.
-    pub(crate) fn tell(&mut self, number: u64) -> Result<(), EngineError> {
+    /// Has the engine carry out a command after all changes so far.
+    pub(crate) fn then(&mut self, command: EngineCommand) -> Result<(), EngineError> {
         self.gather_up();
-        self.commands.push_back(EngineCommand::Tell(number));
-        self.submit()
-    }
-
-    /// Has the engine give unused space back, and say under this number whether it did. Changes gather meanwhile.
-    pub(crate) fn compact(&mut self, number: u64) -> Result<(), EngineError> {
-        self.gather_up();
-        self.commands.push_back(EngineCommand::Compact(number));
+        self.commands.push_back(command);
         self.submit()
     }
 
     /// Where what the engine has is read.
     pub(crate) fn reader(&self) -> Option<Arc<dyn EngineRead>> {
-        if let Place::Here(engine) = &self.place { Some(engine.reader()) } else { None }
+        (!self.failed).then(|| self.engine.reader())
     }
 
     /// Whether the engine is so far behind that nothing more should be added.
@@ -265,9 +209,11 @@ impl Behind {
     }
 
     fn submit(&mut self) -> Result<(), EngineError> {
-        let Place::Here(engine) = &self.place else { return Ok(()) };
+        if self.failed {
+            self.commands.clear();
+        }
         while let Some(command) = self.commands.pop_front() {
-            match engine.submit(command) {
+            match self.engine.submit(command) {
                 Ok(()) => {}
                 Err(Refused::Busy(command)) => {
                     self.commands.push_front(command);
@@ -284,18 +230,4 @@ impl Behind {
 pub(crate) fn whole<M: StateMachine>(replica: &Replica<M>) -> Bulk {
     let changes = replica.snapshot().1.into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
     Bulk { changes, mark: replica.mark(), urgent: true, whole: true }
-}
-
-/// Gives an engine its thread.
-fn spawn(engine: RedbEngine, events: mpsc::UnboundedSender<EngineEvent>) -> Result<EngineThread, EngineError> {
-    let report = move |event| {
-        if !matches!(event, EngineEvent::Written(..)) {
-            let _ = events.send(event);
-        }
-    };
-    EngineThread::spawn(engine, EngineOptions::default(), report).map_err(no_thread)
-}
-
-fn no_thread(error: io::Error) -> EngineError {
-    EngineError { operation: "run on a thread of its own", full: false, message: error.to_string() }
 }

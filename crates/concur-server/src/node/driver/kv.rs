@@ -27,6 +27,9 @@ const EXPIRE_AGAIN_MS: u64 = 500;
 /// How long after a proposal of the quota it is made again.
 const QUOTA_AGAIN_MS: u64 = 5000;
 
+/// How many commands a tick proposes to move a compaction on.
+const COMPACTION_COMMANDS: usize = 256;
+
 /// What they are made with.
 pub(crate) struct StoreTasksOptions {
     pub(crate) watches: WatchRequests,
@@ -153,6 +156,11 @@ impl GroupTasks<Kv> for StoreTasks {
             self.look_after_leases(local, now_ms, wall_ms);
             self.look_after_the_quota(local, now_ms);
             self.compact(local, now_ms);
+            if self.leads && local.replica.machine().is_compacting() && local.waiting() < COMPACTION_COMMANDS {
+                // Each command removes a few compacted versions, even this one, which is refused. Without it a quiet store would keep them.
+                let again = Command::Compact { revision: local.replica.machine().compacted() }.by_node().to_bytes();
+                (0..COMPACTION_COMMANDS).for_each(|_| local.propose(again.clone()));
+            }
         }
     }
 

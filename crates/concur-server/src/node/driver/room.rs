@@ -3,30 +3,30 @@
 //! The disk is full for the log when no spare segment can be made, and for the engine when a write of it was refused. Either way the
 //! node refuses what takes space, gives up the space that was put aside, and looks for room until both can go on.
 //!
-//! An engine whose write was refused has ended: what the system's cache shows of its file need not be on the disk. The whole state is
-//! in memory, and the log keeps everything above what the engine last held durably, so the engine is written anew, into a file that
-//! takes the place of the old one when it is whole. A start in the meantime finds the old file and the log. The space put aside is
-//! often enough for that, so that a small state is on the disk again at once, the start of an epoch with it.
+//! An engine whose write was refused is stalled: it leaves its file as it is, and keeps later changes in memory. The log keeps everything
+//! above what the file holds durably. When there is room, the engine copies its state into a new file, which replaces the old one once it
+//! is whole. A start in the meantime finds the old file and the log. The reserve is often enough for that, so a small state is durable
+//! again at once, and the start of an epoch with it.
 
 use super::group::Wanted;
-use super::state::{Driver, PAUSE, Parts};
+use super::state::{Driver, PAUSE};
 use crate::node::error::NodeError;
-use bytes::Bytes;
 use concur_core::StateMachine;
-use concur_store::engine::{EngineError, EngineEvent, Write};
+use concur_store::engine::{EngineCommand, EngineError};
 use std::time::{Duration, Instant};
 
 /// How often a full disk is looked at.
 const LOOK: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// If so much more is free than at its last attempt, the engine tries a new file without a pause.
+const FREED_BYTES: u64 = 4 << 20;
 /// An engine that ran out of room is trusted with more only when there is so much.
 const ENGINE_BYTES_MIN: u64 = 24 << 20;
 
 impl<M: StateMachine> Driver<M> {
-    /// The engine failed: what is executed is still answered from memory. What takes space is refused until it is written anew, or, if
-    /// it was not for want of room, until somebody has looked at the disk.
+    /// The engine takes no more commands. The node refuses writes until an operator restarts it.
     pub(super) fn engine_gone(&mut self, error: &EngineError) {
-        if self.engine_failed.is_some() {
+        if self.parts.behind.has_failed() {
             return;
         }
         for (group, wanted) in std::mem::take(&mut self.upkeep).waiting.into_values() {
@@ -35,14 +35,20 @@ impl<M: StateMachine> Driver<M> {
             }
         }
         self.parts.behind.leave_engine();
+        self.engine_stalled(&EngineError { full: false, ..error.clone() });
+    }
+
+    /// Nothing becomes durable in the engine. The node refuses what takes space until the engine has a new file, or, if the disk was not
+    /// full, until an operator restarts it.
+    pub(super) fn engine_stalled(&mut self, error: &EngineError) {
         if error.full {
-            tracing::error!("{error}; the state stays in memory and in the log, and is written again once the disk has space");
+            tracing::error!("{error}; changes stay in memory and in the log, and the state is written again once the disk has space");
             self.engine_failed = Some("the state engine waits for room on the disk".into());
             self.room.anew_at = Some(Instant::now());
             self.set_full(self.room.log_full, true);
         } else {
             tracing::error!("{error}; writes are refused and reads are served. Check the disk, then restart this node");
-            self.engine_failed = Some(error.to_string());
+            (self.engine_failed, self.room.anew_at) = (Some(error.to_string()), None);
         }
         self.show_fullness();
     }
@@ -94,8 +100,13 @@ impl<M: StateMachine> Driver<M> {
             return Ok(());
         }
         self.room.look_at = now + LOOK;
-        self.look_for_engine(now);
         let free = self.parts.dir.free_bytes().unwrap_or(0);
+        if self.room.anew_at.is_some_and(|at| now >= at || free > self.room.tried_bytes + FREED_BYTES) {
+            (self.room.anew_at, self.room.tried_bytes) = (None, free);
+            if let Err(error) = self.parts.behind.then(EngineCommand::Rewrite(free)) {
+                self.engine_gone(&error);
+            }
+        }
         let segment_bytes = self.parts.log.segment_bytes();
         if self.room.log_full && free >= segment_bytes {
             self.parts.log.refill()?;
@@ -112,61 +123,20 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    /// Takes over an engine that was written anew, or begins to write one if there is room.
-    fn look_for_engine(&mut self, now: Instant) {
-        match self.parts.behind.arrive() {
-            Some(Ok(marks)) => {
+    /// The engine has tried to write a new file.
+    pub(super) fn engine_rewritten(&mut self, result: Result<(), EngineError>) {
+        match result {
+            _ if self.parts.behind.has_failed() => {}
+            Ok(()) => {
                 tracing::info!("the state engine was written again and is complete");
-                (self.engine_failed, self.room.anew_at) = (None, None);
-                (self.room.pause, self.room.needed_bytes) = (PAUSE, 0);
-                marks.into_iter().for_each(|(group, mark)| self.engine_told(EngineEvent::Durable(group, mark)));
+                (self.engine_failed, self.room.pause) = (None, PAUSE);
             }
-            Some(Err(error)) => self.engine_refused(now, &error),
-            None if self.parts.behind.is_coming() || self.room.anew_at.is_none_or(|at| now < at) => {}
-            None => self.write_engine_anew(now),
+            Err(error) if error.full => {
+                tracing::warn!("the disk has too little space to write the state engine again: {error}");
+                self.room.anew_at = Some(Instant::now() + self.room.pause);
+                self.room.pause = (2 * self.room.pause).min(PAUSE_MAX);
+            }
+            Err(error) => self.engine_stalled(&error),
         }
     }
-
-    fn engine_refused(&mut self, now: Instant, error: &EngineError) {
-        if error.full {
-            tracing::warn!("the disk has too little space to write the state engine again: {error}");
-            self.room.anew_at = Some(now + self.room.pause);
-            self.room.pause = (2 * self.room.pause).min(PAUSE_MAX);
-        } else {
-            tracing::error!("{error}; writes are refused and reads are served. Check the disk, then restart this node");
-            (self.engine_failed, self.room.anew_at) = (Some(error.to_string()), None);
-        }
-    }
-
-    fn write_engine_anew(&mut self, now: Instant) {
-        let room = &mut self.room;
-        let free = self.parts.dir.free_bytes().unwrap_or(u64::MAX);
-        room.anew_at = Some(now + PAUSE);
-        if free < room.needed_bytes {
-            // Deletions make the state smaller: in a while it is measured again.
-            room.needed_bytes -= room.needed_bytes / 16;
-            return;
-        }
-        let states = whole_states(&self.parts);
-        // Pages are not filled to the brim, and the file grows in steps.
-        let bytes: usize =
-            states.iter().flat_map(|state| &state.bulk).map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len) + 16).sum();
-        room.needed_bytes = bytes as u64 * 3 / 2 + (2 << 20);
-        if free < room.needed_bytes {
-            return;
-        }
-        if let Err(error) = self.parts.behind.write_anew(states) {
-            self.engine_refused(now, &error);
-        }
-    }
-}
-
-/// The whole state of every group that has one. A member that waits for its first must not be taken for one that began the group.
-fn whole_states<M: StateMachine>(parts: &Parts<M>) -> Vec<Write> {
-    let groups = parts.groups.iter().filter(|group| group.local.replica.holds_state());
-    let states = groups.map(|group| {
-        let (mark, image) = group.local.replica.snapshot();
-        Write { group: group.local.id, bulk: image.into_iter().map(|(key, value)| (key, Some(value))).collect(), mark }
-    });
-    states.collect()
 }

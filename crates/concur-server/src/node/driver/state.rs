@@ -50,7 +50,7 @@ pub(crate) struct Driver<M: StateMachine> {
     pub(crate) tick_at: Instant,
     pub(crate) sync_at: Instant,
     pub(crate) room: Room,
-    /// The engine takes nothing more, for this reason.
+    /// Nothing becomes durable in the engine, for this reason.
     pub(crate) engine_failed: Option<String>,
     /// Peers refuse this node's disk, for this reason.
     pub(crate) refused: Option<String>,
@@ -70,14 +70,14 @@ pub(crate) struct Room {
     /// When the engine is to be written anew, if it failed for want of room.
     pub(crate) anew_at: Option<Instant>,
     pub(crate) pause: Duration,
-    /// With less room it is not tried.
-    pub(crate) needed_bytes: u64,
+    /// How much was free at the last attempt.
+    pub(crate) tried_bytes: u64,
 }
 
 impl Room {
     pub(crate) fn new(now: Instant) -> Self {
         let (log_full, engine_full, reserve_used) = (false, false, false);
-        Self { log_full, engine_full, reserve_used, look_at: now, anew_at: None, pause: PAUSE, needed_bytes: 0 }
+        Self { log_full, engine_full, reserve_used, look_at: now, anew_at: None, pause: PAUSE, tried_bytes: 0 }
     }
 
     pub(crate) fn is_full(&self) -> bool {

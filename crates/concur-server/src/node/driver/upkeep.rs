@@ -7,6 +7,7 @@ use super::group::Wanted;
 use super::state::Driver;
 use crate::handle::DefragmentError;
 use concur_core::{GroupId, StateMachine};
+use concur_store::engine::EngineCommand;
 
 /// With less room on the disk nothing is compacted.
 const COMPACTION_BYTES: u64 = 8 << 20;
@@ -44,8 +45,11 @@ impl<M: StateMachine> Driver<M> {
             let number = self.upkeep.next;
             self.upkeep.next += 1;
             let passed = match &wanted {
-                Wanted::Kept(..) | Wanted::View(_) => self.parts.behind.tell(number),
-                Wanted::Compacted(_) => self.parts.behind.compact(number),
+                Wanted::Kept(..) | Wanted::View(_) => self.parts.behind.then(EngineCommand::Tell(number)),
+                // The log needs room too.
+                Wanted::Compacted(_) => {
+                    self.parts.behind.then(EngineCommand::Defragment(number, self.parts.dir.free_bytes().unwrap_or(0) / 2))
+                }
             };
             self.upkeep.waiting.insert(number, (id, wanted));
             if let Err(error) = passed {

@@ -1,0 +1,315 @@
+//! The index: every key in order, and everything about its versions but their values.
+//!
+//! It is all that has to stay in memory of a key, so it is packed. Neighbouring keys share a leaf: one buffer for their bytes and one for
+//! their newest versions. An ordered map finds the leaf. A key with one version costs no allocation of its own.
+
+use crate::hash::hash;
+use crate::record::RECORD_OVERHEAD_BYTES;
+use crate::{LeaseId, Record, Revision};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Included, Unbounded};
+
+/// A leaf with more keys, or with more bytes of keys, is split.
+const LEAF_KEYS_MAX: usize = 64;
+const LEAF_BYTES_MAX: usize = 16 << 10;
+/// For how many keys a full leaf makes room. Doubling would leave a quarter of the index unused.
+const GROWTH_KEYS: usize = 8;
+
+/// What the index knows of a [`Record`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Version {
+    pub(crate) revision: Revision,
+    pub(crate) create: Revision,
+    /// How often the key was written since it was created; 0 for a deletion.
+    pub(crate) version: i64,
+    pub(crate) lease: LeaseId,
+    /// The record's share of the digest. It also verifies a record that is read from the disk.
+    pub(crate) hash: u64,
+    /// The record's number in [`Values`](crate::values::Values). It differs between replicas.
+    pub(crate) serial: u64,
+    sub: u32,
+    record_bytes: u32,
+}
+
+impl Version {
+    pub(crate) fn of(record: &Record, serial: u64) -> Self {
+        let view = record.view();
+        let (revision, create, version, lease) = (view.revision, view.create, view.version, view.lease);
+        let (sub, record_bytes) = (view.sub as u32, record.bytes().len() as u32);
+        Self { revision, create, version, lease, hash: hash(record.bytes()), serial, sub, record_bytes }
+    }
+
+    pub(crate) fn is_delete(&self) -> bool {
+        self.version == 0
+    }
+
+    /// The revision, and which of its changes this is.
+    pub(crate) fn place(&self) -> (Revision, u64) {
+        (self.revision, u64::from(self.sub))
+    }
+
+    pub(crate) fn record_bytes(&self) -> usize {
+        self.record_bytes as usize
+    }
+
+    /// What it counts towards the quota.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        u64::from(self.record_bytes) + RECORD_OVERHEAD_BYTES
+    }
+}
+
+/// The versions of one key that are kept. The newest is stored apart, since most keys have only one.
+#[derive(Debug)]
+pub(crate) struct Versions {
+    pub(crate) latest: Version,
+    older: Option<Box<Older>>,
+}
+
+/// In order of revision.
+#[derive(Debug)]
+struct Older(VecDeque<Version>);
+
+impl Versions {
+    fn push(&mut self, version: Version) {
+        let before = std::mem::replace(&mut self.latest, version);
+        let older = &mut self.older.get_or_insert_with(|| Box::new(Older(VecDeque::new()))).0;
+        if older.len() == older.capacity() {
+            older.reserve_exact(1 + older.len() / 2);
+        }
+        older.push_back(before);
+    }
+
+    /// The newest version that is not newer than `revision`.
+    pub(crate) fn at(&self, revision: Revision) -> Option<&Version> {
+        self.up_to((revision, u64::MAX))
+    }
+
+    /// The version that a change made.
+    pub(crate) fn made_by(&self, place: (Revision, u64)) -> Option<&Version> {
+        self.up_to(place).filter(|version| version.place() == place)
+    }
+
+    fn up_to(&self, place: (Revision, u64)) -> Option<&Version> {
+        if self.latest.place() <= place {
+            return Some(&self.latest);
+        }
+        let older = &self.older.as_ref()?.0;
+        older.get(older.partition_point(|version| version.place() <= place).checked_sub(1)?)
+    }
+
+    /// Takes out the oldest version if it is older than `bound` and not the last one.
+    pub(crate) fn pop_before(&mut self, bound: (Revision, u64)) -> Option<Version> {
+        let older = &mut self.older.as_mut()?.0;
+        if older.front()?.place() >= bound {
+            return None;
+        }
+        let oldest = older.pop_front();
+        if older.is_empty() {
+            self.older = None;
+        }
+        oldest
+    }
+
+    /// All that are kept, oldest first.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Version> {
+        self.older.iter().flat_map(|older| &older.0).chain([&self.latest])
+    }
+}
+
+/// Keys and their versions.
+#[derive(Debug)]
+pub(crate) struct Index {
+    /// By the least key that a leaf may hold. That of the first is empty, so every key has a leaf.
+    leaves: BTreeMap<Box<[u8]>, Leaf>,
+}
+
+#[derive(Debug, Default)]
+struct Leaf {
+    bytes: Vec<u8>,
+    /// Where each key ends in `bytes`.
+    ends: Vec<u32>,
+    versions: Vec<Versions>,
+}
+
+impl Index {
+    pub(crate) fn new() -> Self {
+        Self { leaves: BTreeMap::from([(Box::default(), Leaf::default())]) }
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
+        let (_, leaf) = self.leaf(key);
+        leaf.find(key).ok().map(|at| &leaf.versions[at])
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Versions> {
+        let (_, leaf) = self.leaf_mut(key);
+        leaf.find(key).ok().map(|at| &mut leaf.versions[at])
+    }
+
+    /// Gives a key the version that `make` derives from its latest, and returns that one. It stays in the index if `keeps_older`.
+    pub(crate) fn write(&mut self, key: &[u8], keeps_older: bool, make: impl FnOnce(Option<&Version>) -> Version) -> Option<Version> {
+        let (_, leaf) = self.leaf_mut(key);
+        match leaf.find(key) {
+            Ok(at) => {
+                let versions = &mut leaf.versions[at];
+                let before = versions.latest;
+                let next = make(Some(&before));
+                if keeps_older {
+                    versions.push(next)
+                } else {
+                    versions.latest = next
+                }
+                Some(before)
+            }
+            Err(at) => {
+                leaf.insert(at, key, Versions { latest: make(None), older: None });
+                if leaf.ends.len() > LEAF_KEYS_MAX || (leaf.bytes.len() > LEAF_BYTES_MAX && leaf.ends.len() > 1) {
+                    let upper = leaf.split();
+                    self.leaves.insert(upper.key(0).into(), upper);
+                }
+                None
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Versions> {
+        let (least, leaf) = self.leaf_mut(key);
+        let removed = leaf.remove(leaf.find(key).ok()?);
+        if leaf.ends.is_empty() && !least.is_empty() {
+            let least = least.to_vec();
+            self.leaves.remove(&least[..]);
+        }
+        Some(removed)
+    }
+
+    /// The keys from `key` on, below `range_end`: by etcd's rules, nothing for one key, `\0` for no end.
+    pub(crate) fn range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Versions)> {
+        let (least, first) = self.leaf(key);
+        let found = first.find(key);
+        let (Ok(start) | Err(start)) = found;
+        let end = move |leaf: &Leaf| match range_end {
+            [] => start + usize::from(found.is_ok()),
+            [0] => leaf.ends.len(),
+            end => leaf.find(end).unwrap_or_else(|at| at),
+        };
+        let later = (!range_end.is_empty()).then(|| self.leaves.range::<[u8], _>((Included(least), Unbounded)).skip(1));
+        let later = later.into_iter().flatten().take_while(move |(least, _)| range_end == [0] || &least[..] < range_end);
+        let leaves = std::iter::once((first, start)).chain(later.map(|(_, leaf)| (leaf, 0)));
+        leaves.flat_map(move |(leaf, start)| (start..end(leaf)).map(|at| (leaf.key(at), &leaf.versions[at])))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &Versions)> {
+        self.range(&[], &[0])
+    }
+
+    fn leaf(&self, key: &[u8]) -> (&[u8], &Leaf) {
+        let (least, leaf) = self.leaves.range::<[u8], _>((Unbounded, Included(key))).next_back().expect("every key has a leaf");
+        (least, leaf)
+    }
+
+    fn leaf_mut(&mut self, key: &[u8]) -> (&[u8], &mut Leaf) {
+        let (least, leaf) = self.leaves.range_mut::<[u8], _>((Unbounded, Included(key))).next_back().expect("every key has a leaf");
+        (least, leaf)
+    }
+}
+
+impl Leaf {
+    fn start(&self, at: usize) -> usize {
+        at.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
+    }
+
+    fn key(&self, at: usize) -> &[u8] {
+        &self.bytes[self.start(at)..self.ends[at] as usize]
+    }
+
+    /// Where the key is, or where it belongs.
+    fn find(&self, key: &[u8]) -> Result<usize, usize> {
+        let (mut low, mut high) = (0, self.ends.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.key(middle).cmp(key) {
+                std::cmp::Ordering::Less => low = middle + 1,
+                std::cmp::Ordering::Equal => return Ok(middle),
+                std::cmp::Ordering::Greater => high = middle,
+            }
+        }
+        Err(low)
+    }
+
+    fn insert(&mut self, at: usize, key: &[u8], versions: Versions) {
+        if self.versions.len() == self.versions.capacity() {
+            self.versions.reserve_exact(GROWTH_KEYS);
+            self.bytes.reserve_exact((GROWTH_KEYS * key.len()).min(LEAF_BYTES_MAX));
+        }
+        let (start, end) = (self.start(at), self.bytes.len());
+        self.bytes.reserve_exact(key.len());
+        self.bytes.extend_from_slice(key);
+        self.bytes.copy_within(start..end, start + key.len());
+        self.bytes[start..start + key.len()].copy_from_slice(key);
+        self.ends.insert(at, start as u32);
+        self.ends[at..].iter_mut().for_each(|end| *end += key.len() as u32);
+        self.versions.insert(at, versions);
+    }
+
+    fn remove(&mut self, at: usize) -> Versions {
+        let length = self.bytes.drain(self.start(at)..self.ends[at] as usize).len() as u32;
+        self.ends.remove(at);
+        self.ends[at..].iter_mut().for_each(|end| *end -= length);
+        let removed = self.versions.remove(at);
+        if self.versions.capacity() > 2 * self.versions.len() + GROWTH_KEYS {
+            *self = self.take_from(0);
+        }
+        removed
+    }
+
+    /// Takes out the upper half.
+    fn split(&mut self) -> Self {
+        let upper = self.take_from(self.ends.len() / 2);
+        *self = self.take_from(0);
+        upper
+    }
+
+    /// Moves the keys from `at` on into buffers of exactly their size; an allocator need not give back what a buffer shrinks by.
+    fn take_from(&mut self, at: usize) -> Self {
+        let start = self.start(at);
+        let bytes = self.bytes[start..].to_vec();
+        self.bytes.truncate(start);
+        Self { bytes, ends: self.ends.drain(at..).map(|end| end - start as u32).collect(), versions: self.versions.drain(at..).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_core::Rng;
+
+    #[test]
+    fn index_agrees_with_an_ordered_map_while_it_grows_and_shrinks() {
+        let (mut index, mut model, mut rng) = (Index::new(), BTreeMap::new(), Rng::new(3));
+        let draw = |rng: &mut Rng| {
+            let number = rng.below(1500);
+            number.to_string().repeat(if number.is_multiple_of(200) { 6000 } else { 1 }).into_bytes()
+        };
+        for serial in 0..30_000 {
+            let key = draw(&mut rng);
+            if rng.chance(if serial / 7500 % 2 == 0 { 800_000 } else { 10_000 }) {
+                let (revision, lease) = (Revision(1), LeaseId::NONE);
+                let version = Version { revision, create: revision, version: 1, lease, hash: 0, serial, sub: 0, record_bytes: 0 };
+                assert_eq!(index.write(&key, false, |_| version).map(|before| before.serial), model.insert(key, serial));
+            } else {
+                assert_eq!(index.remove(&key).map(|versions| versions.latest.serial), model.remove(&key));
+            }
+            if serial % 50 == 0 {
+                let key = draw(&mut rng);
+                for end in [vec![], vec![0], draw(&mut rng)] {
+                    let within =
+                        |other: &[u8]| if end.is_empty() { other == key } else { other >= &key[..] && (end == [0] || other < &end[..]) };
+                    let expected = model.iter().map(|(key, serial)| (&key[..], *serial)).filter(|(key, _)| within(key));
+                    assert!(index.range(&key, &end).map(|(key, versions)| (key, versions.latest.serial)).eq(expected), "{serial}");
+                }
+            }
+        }
+        model.keys().for_each(|key| drop(index.remove(key)));
+        assert_eq!(index.leaves.len(), 1);
+    }
+}

@@ -1,0 +1,39 @@
+//! The engine's image as a state machine reads it, in runs whose stores keep few values in memory.
+
+use bytes::Bytes;
+use concur_core::{Corrupt, StoredImage};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// One state in the engine: what a replica started from, or a snapshot that it installed, with the changes written since.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    entries: Mutex<BTreeMap<Bytes, Bytes>>,
+    cache_bytes_max: usize,
+}
+
+impl Stored {
+    pub(crate) fn new(entries: BTreeMap<Bytes, Bytes>, cache_bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { entries: Mutex::new(entries), cache_bytes_max })
+    }
+
+    pub(crate) fn entries(&self) -> MutexGuard<'_, BTreeMap<Bytes, Bytes>> {
+        self.entries.lock().expect("a run ends with its first panic")
+    }
+}
+
+impl StoredImage for Stored {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt> {
+        Ok(self.entries().get(key).cloned())
+    }
+
+    fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
+        self.entries().range::<[u8], _>((Included(from), Unbounded)).all(|(key, value)| visit(key, value));
+        Ok(())
+    }
+
+    fn cache_bytes_max(&self) -> usize {
+        self.cache_bytes_max
+    }
+}
