@@ -26,11 +26,16 @@ impl Cluster {
     }
 
     pub(crate) fn start_in(scratch: Scratch, environment: Vec<Vec<(&'static str, OsString)>>) -> Self {
+        Self::start_with(scratch, environment, "")
+    }
+
+    /// `sections` are added to the system's file.
+    pub(crate) fn start_with(scratch: Scratch, environment: Vec<Vec<(&'static str, OsString)>>, sections: &str) -> Self {
         let members = environment.len();
         let clients: Vec<String> = (0..members).map(|_| free()).collect();
         let member = |(i, client)| format!("[[members]]\nname = \"n{i}\"\npeer = \"{}\"\nclient = \"{client}\"\n", free());
         let file: String = clients.iter().enumerate().map(member).collect();
-        std::fs::write(scratch.0.join("system.toml"), file).unwrap();
+        std::fs::write(scratch.0.join("system.toml"), file + sections).unwrap();
         let mut cluster = Self { clients, processes: (0..members).map(|_| None).collect(), scratch, environment };
         (0..members).for_each(|i| cluster.spawn(i));
         cluster
@@ -39,7 +44,7 @@ impl Cluster {
     pub(crate) fn spawn(&mut self, i: usize) {
         let mut command = concur();
         command.args(["serve", "--name", &format!("n{i}"), "--log-segment-bytes", "1MiB", "--until-stdin-ends"]);
-        command.arg("--config").arg(self.scratch.0.join("system.toml")).arg("--data-dir").arg(self.scratch.0.join(format!("n{i}")));
+        command.arg("--config").arg(self.scratch.0.join("system.toml")).arg("--data-dir").arg(self.data_dir(i));
         command.envs(self.environment[i].iter().cloned());
         self.processes[i] = Some(Process::start(command, &self.log(i)));
     }
@@ -59,6 +64,10 @@ impl Cluster {
         let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
         let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
         kib.unwrap_or_else(|| panic!("n{i} has ended\n{}", self.logs())) >> 10
+    }
+
+    pub(crate) fn data_dir(&self, i: usize) -> PathBuf {
+        self.scratch.0.join(format!("n{i}"))
     }
 
     fn log(&self, i: usize) -> PathBuf {
