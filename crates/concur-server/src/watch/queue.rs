@@ -54,20 +54,20 @@ impl Outlet {
         if self.free() {
             return true;
         }
-        self.shared.wanted.store(true, Ordering::Release);
+        self.shared.wanted.store(true, Ordering::SeqCst);
         // The stream may have drained in between, and would then say nothing.
         self.free()
     }
 
     fn free(&self) -> bool {
         let Shared { responses, bytes, .. } = &*self.shared;
-        responses.load(Ordering::Acquire) < self.responses_max && bytes.load(Ordering::Acquire) < self.bytes_max
+        responses.load(Ordering::SeqCst) < self.responses_max && bytes.load(Ordering::Acquire) < self.bytes_max
     }
 
     /// Adds a response. Call only after [`Outlet::has_room`] said yes.
     pub(super) fn push(&self, response: Response) {
-        self.shared.responses.fetch_add(1, Ordering::AcqRel);
-        self.shared.bytes.fetch_add(response.size(), Ordering::AcqRel);
+        self.shared.responses.fetch_add(1, Ordering::SeqCst);
+        self.shared.bytes.fetch_add(response.size(), Ordering::SeqCst);
         // A stream that is gone is noticed by `is_closed`.
         let _ = self.sender.send(Ok(response));
     }
@@ -89,15 +89,15 @@ impl Stream for Inlet {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let polled = self.receiver.poll_recv(cx);
         if let Poll::Ready(Some(Ok(response))) = &polled {
-            self.shared.responses.fetch_sub(1, Ordering::AcqRel);
-            self.shared.bytes.fetch_sub(response.size(), Ordering::AcqRel);
+            self.shared.responses.fetch_sub(1, Ordering::SeqCst);
+            self.shared.bytes.fetch_sub(response.size(), Ordering::SeqCst);
         }
         let drained = self.receiver.is_empty();
-        if drained && self.shared.wanted.swap(false, Ordering::AcqRel) {
+        if drained && self.shared.wanted.swap(false, Ordering::SeqCst) {
             let room = WatchRequest { stream: self.stream, ask: Ask::Room };
             if self.store.try_watch(room).is_err() {
                 // The hub looks at every stream at its next tick.
-                self.shared.wanted.store(true, Ordering::Release);
+                self.shared.wanted.store(true, Ordering::SeqCst);
             }
         }
         polled
