@@ -226,7 +226,7 @@ fn recover<P: Protocol>(boot: AnyBoot, start: Start, out: &mut Vec<AnyEffect>) -
         match Epoch::get(&mut reader)?.cmp(&start.config.epoch) {
             std::cmp::Ordering::Less => continue,
             std::cmp::Ordering::Equal => records.push(P::Record::get(&mut reader)?),
-            std::cmp::Ordering::Greater => return Err(Corrupt::new("the log speaks of a later epoch than the executed state")),
+            std::cmp::Ordering::Greater => return Err(Corrupt::new("the log speaks of a later epoch than the applied state")),
         }
         reader.finish()?;
     }

@@ -98,7 +98,7 @@ impl Viewstamped {
         let executed = match mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => Point::default(),
             Ordering::Equal => point_of(mark).ok_or_else(|| Corrupt::new("the executed state names no view"))?,
-            Ordering::Greater => return Err(Corrupt::new("the executed state is of a later epoch")),
+            Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
         if executed.length == self.log.base() && executed != self.log.base_point() {
             return Err(Corrupt::new(format!("the state at {executed:?} contradicts the log's base {:?}", self.log.base_point())));

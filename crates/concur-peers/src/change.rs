@@ -89,7 +89,7 @@ pub struct Newcomer {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ChangeError {
     /// The configuration has no such member.
-    #[error("there is no member {who}; `concur members` lists who is in")]
+    #[error("there is no member {who}; `concur members` lists the members")]
     NoMember {
         /// The name or number that was asked for.
         who: String,

@@ -146,7 +146,7 @@ fn refusals_say_what_to_do() {
     let only = next(&next(&now, Change::Remove { id: ReplicaId(0) }).unwrap(), Change::Remove { id: ReplicaId(1) }).unwrap();
     let taken = Newcomer { peer: "h1:2380".into(), ..newcomer("n9") };
     let refused: Vec<(Change, &Configuration, &str)> = vec![
-        (Change::Remove { id: ReplicaId(9) }, &now, "there is no member r9; `concur members` lists who is in"),
+        (Change::Remove { id: ReplicaId(9) }, &now, "there is no member r9; `concur members` lists the members"),
         (Change::Remove { id: ReplicaId(2) }, &only, "n3 is the only voter"),
         (Change::Rebuild { id: ReplicaId(2) }, &only, "n3 is the only voter"),
         (Change::Add { newcomer: newcomer("n2"), votes: true }, &now, "there is a member named n2 already"),

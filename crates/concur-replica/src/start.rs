@@ -61,7 +61,7 @@ impl<M: StateMachine> Replica<M> {
         let is_kept = state.mark.is_some();
         let mark = state.mark.unwrap_or_else(|| Mark::start(settings.config.epoch));
         if mark.frontier.epoch != settings.config.epoch {
-            return Err(Corrupt::new("the executed state is of another epoch than its configuration"));
+            return Err(Corrupt::new("the applied state is of another epoch than its configuration"));
         }
         let mut keeping = Keeping::default();
         let stored = stored.map(|stored| Arc::new(MachineImage(stored)) as Arc<dyn StoredImage>);
@@ -191,10 +191,10 @@ fn part_from(stored: &dyn StoredImage, from: &[u8]) -> Result<Vec<(Bytes, Bytes)
 fn check_outlived(records: &[Bytes], epoch: Epoch, empty: bool) -> Result<(), Corrupt> {
     for record in records {
         if empty {
-            return Err(Corrupt::new("the log holds votes, and the executed state is gone"));
+            return Err(Corrupt::new("the log holds votes, and the applied state is gone"));
         }
         if Epoch::get(&mut Reader::new(record.clone()))? >= epoch {
-            return Err(Corrupt::new("the log holds votes of a later epoch than the executed state"));
+            return Err(Corrupt::new("the log holds votes of a later epoch than the applied state"));
         }
     }
     Ok(())

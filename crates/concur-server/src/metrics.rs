@@ -255,7 +255,7 @@ impl Metrics {
         concur.register("build", "The program", Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]));
         concur.register("has_leader", "Whether a leader is known", states.has_leader.clone());
         concur.register("decided", "Proposals decided", states.committed.clone());
-        concur.register("executed", "Proposals executed", states.applied.clone());
+        concur.register("executed", "Proposals applied", states.applied.clone());
         concur.register("leases", "Leases", states.leases.clone());
         concur.register("revision", "The current revision", states.revision.clone());
         concur.register("keys", "Keys in the store", states.keys.clone());
@@ -270,7 +270,7 @@ impl Metrics {
         registry.register("etcd_server_is_learner", "Whether this member does not vote", states.is_learner.clone());
         registry.register("etcd_server_leader_changes_seen", "Leader changes seen", states.leader_changes.clone());
         registry.register("etcd_server_proposals_committed", "Proposals decided", states.committed.clone());
-        registry.register("etcd_server_proposals_applied", "Proposals executed", states.applied.clone());
+        registry.register("etcd_server_proposals_applied", "Proposals applied", states.applied.clone());
         registry.register("etcd_server_proposals_pending", "Proposals that wait", states.pending.clone());
         registry.register("etcd_server_proposals_failed", "Proposals that failed", states.failed.clone());
         registry.register("etcd_server_quota_backend_bytes", "The store's quota", states.quota.clone());

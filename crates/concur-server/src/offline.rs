@@ -105,7 +105,7 @@ pub enum OfflineError {
         wanted: &'static str,
     },
     /// A directory that holds no state to go on from.
-    #[error("{} holds no executed state: there is nothing to go on from", path.display())]
+    #[error("{} holds no applied state: there is nothing to go on from", path.display())]
     Nothing {
         /// The directory.
         path: PathBuf,

@@ -47,7 +47,7 @@ impl FastPaxos {
         let executed = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => 0,
             Ordering::Equal => boot.mark.frontier.below(LaneId(0)),
-            Ordering::Greater => return Err(Corrupt::new("the executed state is of a later epoch")),
+            Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
         this.slots.cover(executed);
         this.decide_again(executed, cx);

@@ -17,7 +17,7 @@ pub(super) fn restart(boot: Boot<Mencius>, cx: &mut Context<Mencius>) -> Result<
         this.replay(record)?;
     }
     if boot.mark.frontier.epoch > cx.config.epoch {
-        return Err(Corrupt::new("the executed state is of a later epoch"));
+        return Err(Corrupt::new("the applied state is of a later epoch"));
     }
     let executed = if boot.mark.frontier.epoch == cx.config.epoch { boot.mark.frontier.below(LaneId(0)) } else { 0 };
     this.slots.cover(executed);

@@ -105,7 +105,7 @@ impl MultiPaxos {
         let executed = match mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => 0,
             Ordering::Equal => mark.frontier.below(LaneId(0)),
-            Ordering::Greater => return Err(Corrupt::new("the executed state is of a later epoch")),
+            Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
         self.needs_snapshot = executed < self.slots.base();
         self.slots.cover(executed);

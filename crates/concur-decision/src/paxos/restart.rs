@@ -19,7 +19,7 @@ impl Paxos {
         let executed = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => 0,
             Ordering::Equal => boot.mark.frontier.below(LaneId(0)),
-            Ordering::Greater => return Err(Corrupt::new("the executed state is of a later epoch")),
+            Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
         slots.cover(executed);
         let last = slots.iter().filter(|(_, kept)| !matches!(kept, Slot::Open { vote: None, .. })).last();

@@ -89,7 +89,7 @@ impl Raft {
         let executed = match mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => Point::default(),
             Ordering::Equal => point_of(mark).ok_or_else(|| Corrupt::new("the executed state names no term"))?,
-            Ordering::Greater => return Err(Corrupt::new("the executed state is of a later epoch")),
+            Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
         if self.log.point(executed.length).is_some_and(|mine| mine != executed) && executed.length == self.log.base() {
             return Err(Corrupt::new(format!("the state at {executed:?} contradicts the log's base")));

@@ -52,7 +52,7 @@ pub fn stand_elsewhere(
     image: &[(Bytes, Bytes)],
     next: impl FnOnce(&Configuration) -> Configuration,
 ) -> Result<(Configuration, Vec<(Bytes, Bytes)>), Corrupt> {
-    let before = configuration_of(image)?.ok_or_else(|| Corrupt::new("the state does not say who is in"))?;
+    let before = configuration_of(image)?.ok_or_else(|| Corrupt::new("the state has no membership"))?;
     let next = next(&before);
     if next.epoch <= before.epoch {
         return Err(Corrupt::new(format!("epoch {} does not follow epoch {}", next.epoch.0, before.epoch.0)));
@@ -81,7 +81,7 @@ impl Image {
         let (is_empty, mut image) = (entries.is_empty(), Self::default());
         let machine = image.take(entries)?;
         if (image.mark.is_none() || image.configuration.is_none()) && !is_empty {
-            return Err(Corrupt::new("the state's image does not say where it stands, or who is in"));
+            return Err(Corrupt::new("the state's image has no applied position, or no membership"));
         }
         Ok((image, machine))
     }

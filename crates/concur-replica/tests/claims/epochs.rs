@@ -189,10 +189,10 @@ fn member_whose_engine_was_lost_or_restored_does_not_start() {
         assert!(!pump.nodes[index].records.is_empty());
         let whole = std::mem::take(&mut pump.nodes[index].image);
         let error = pump.try_start(index).expect_err("its state is gone");
-        assert!(error.to_string().contains("the executed state is gone"), "{error}");
+        assert!(error.to_string().contains("the applied state is gone"), "{error}");
         pump.nodes[index].image = before;
         let error = pump.try_start(index).expect_err("its state is an old one");
-        assert!(error.to_string().contains("a later epoch than the executed state"), "{error}");
+        assert!(error.to_string().contains("a later epoch than the applied state"), "{error}");
         pump.nodes[index].image = whole;
         pump.start(index);
         pump.converge();

@@ -112,7 +112,7 @@ struct Survivor<'a> {
 impl Survivor<'_> {
     /// Applies the log's records to the stored state.
     fn execute(&self, image: Image, records: Vec<Bytes>) -> Result<Image, Corrupt> {
-        let configuration = configuration_of(&image)?.ok_or_else(|| Corrupt::new("the state does not say who is in"))?;
+        let configuration = configuration_of(&image)?.ok_or_else(|| Corrupt::new("the state has no membership"))?;
         let strategy = (self.strategies)(&configuration.strategy)
             .ok_or_else(|| Corrupt::new(format!("it decides by `{}`, which this program does not know", configuration.strategy)))?;
         let Some(me) = configuration.named(&self.identity.name).map(|member| member.id) else { return Ok(image) };

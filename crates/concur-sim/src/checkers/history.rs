@@ -1,6 +1,6 @@
 //! Checks the clients' whole histories against what the replicas applied.
 //!
-//! The [ledger](crate::ledger) knows the one order in which commands that conflict were applied, and every read knows how much of that
+//! The [ledger](super::ledger) knows the one order in which commands that conflict were applied, and every read knows how much of that
 //! order it saw. So the checker need not search for an order. It checks five things, each in nearly linear time:
 //! - the commands, applied once more in that order on an empty store, give the replies that clients got;
 //! - every read, weak ones too, shows exactly the state at its place;
@@ -9,7 +9,7 @@
 //!   found no quorum in three election timeouts since its start may serve what it has applied;
 //! - ordered per key, the orders of the keys and real time together have no cycle, so that what touches several keys is atomic.
 //!
-//! One history in a few is also given to a checker that knows nothing of places: [`linear`](crate::linear).
+//! One history in a few is also given to a checker that knows nothing of places: [`linear`](super::linear).
 
 use super::{levels, linear};
 use crate::checkers::ledger::{Ledger, Violation};

@@ -1,7 +1,7 @@
 //! What was decided and applied, over all replicas: the first replica to do a thing records it here, and the others must match it.
 //!
 //! These checks run during the run, so that a violation is seen where it happens. What concerns whole histories of clients is in
-//! [`history`](crate::history).
+//! [`history`](super::history).
 
 use crate::checkers::decisions::Decisions;
 use crate::checkers::witness::{Applied, Chain, ChainId, Looked};
