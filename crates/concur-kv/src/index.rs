@@ -4,10 +4,10 @@
 //! their newest versions. An ordered map finds the leaf. A key with one version costs no allocation of its own.
 
 use crate::hash::hash;
-use crate::record::RECORD_OVERHEAD_BYTES;
+use crate::record::{RECORD_OVERHEAD_BYTES, View};
 use crate::{LeaseId, Record, Revision};
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound::{Included, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// A leaf with more keys, or with more bytes of keys, is split.
 const LEAF_KEYS_MAX: usize = 64;
@@ -32,8 +32,7 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    pub(crate) fn of(record: &Record, serial: u64) -> Self {
-        let view = record.view();
+    pub(crate) fn of(record: &Record, view: &View<'_>, serial: u64) -> Self {
         let (revision, create, version, lease) = (view.revision, view.create, view.version, view.lease);
         let (sub, record_bytes) = (view.sub as u32, record.bytes().len() as u32);
         Self { revision, create, version, lease, hash: hash(record.bytes()), serial, sub, record_bytes }
@@ -119,12 +118,18 @@ impl Versions {
 /// Keys and their versions.
 #[derive(Debug)]
 pub(crate) struct Index {
-    /// By the least key that a leaf may hold. That of the first is empty, so every key has a leaf.
-    leaves: BTreeMap<Box<[u8]>, Leaf>,
+    /// The number of each leaf, by the least key that it may hold. That of the first is empty, so every key has a leaf.
+    numbers: BTreeMap<Box<[u8]>, usize>,
+    leaves: Vec<Leaf>,
+    unused: Vec<usize>,
+    /// The leaf that was changed last. Neighbouring keys are often written together.
+    last: usize,
 }
 
 #[derive(Debug, Default)]
 struct Leaf {
+    /// No later leaf has a key below this one. `None`: there is no later leaf.
+    below: Option<Box<[u8]>>,
     bytes: Vec<u8>,
     /// Where each key ends in `bytes`.
     ends: Vec<u32>,
@@ -133,22 +138,22 @@ struct Leaf {
 
 impl Index {
     pub(crate) fn new() -> Self {
-        Self { leaves: BTreeMap::from([(Box::default(), Leaf::default())]) }
+        Self { numbers: BTreeMap::from([(Box::default(), 0)]), leaves: vec![Leaf::default()], unused: Vec::new(), last: 0 }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
-        let (_, leaf) = self.leaf(key);
+        let leaf = &self.leaves[self.number(key)];
         leaf.find(key).ok().map(|at| &leaf.versions[at])
     }
 
     pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Versions> {
-        let (_, leaf) = self.leaf_mut(key);
+        let leaf = self.leaf_mut(key);
         leaf.find(key).ok().map(|at| &mut leaf.versions[at])
     }
 
     /// Gives a key the version that `make` derives from its latest, and returns that one. It stays in the index if `keeps_older`.
     pub(crate) fn write(&mut self, key: &[u8], keeps_older: bool, make: impl FnOnce(Option<&Version>) -> Version) -> Option<Version> {
-        let (_, leaf) = self.leaf_mut(key);
+        let leaf = self.leaf_mut(key);
         match leaf.find(key) {
             Ok(at) => {
                 let versions = &mut leaf.versions[at];
@@ -165,7 +170,7 @@ impl Index {
                 leaf.insert(at, key, Versions { latest: make(None), older: None });
                 if leaf.ends.len() > LEAF_KEYS_MAX || (leaf.bytes.len() > LEAF_BYTES_MAX && leaf.ends.len() > 1) {
                     let upper = leaf.split();
-                    self.leaves.insert(upper.key(0).into(), upper);
+                    self.add_leaf(upper);
                 }
                 None
             }
@@ -173,18 +178,20 @@ impl Index {
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Versions> {
-        let (least, leaf) = self.leaf_mut(key);
+        let leaf = self.leaf_mut(key);
         let removed = leaf.remove(leaf.find(key).ok()?);
-        if leaf.ends.is_empty() && !least.is_empty() {
-            let least = least.to_vec();
-            self.leaves.remove(&least[..]);
+        // The first leaf stays.
+        if leaf.ends.is_empty() && self.last != 0 {
+            let least = self.search(key).0.to_vec();
+            self.unused.extend(self.numbers.remove(&least[..]));
+            self.leaves[self.last] = Leaf::default();
         }
         Some(removed)
     }
 
     /// The keys from `key` on, below `range_end`: by etcd's rules, nothing for one key, `\0` for no end.
     pub(crate) fn range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Versions)> {
-        let (least, first) = self.leaf(key);
+        let first = &self.leaves[self.number(key)];
         let found = first.find(key);
         let (Ok(start) | Err(start)) = found;
         let end = move |leaf: &Leaf| match range_end {
@@ -192,9 +199,9 @@ impl Index {
             [0] => leaf.ends.len(),
             end => leaf.find(end).unwrap_or_else(|at| at),
         };
-        let later = (!range_end.is_empty()).then(|| self.leaves.range::<[u8], _>((Included(least), Unbounded)).skip(1));
+        let later = (!range_end.is_empty()).then(|| self.numbers.range::<[u8], _>((Excluded(key), Unbounded)));
         let later = later.into_iter().flatten().take_while(move |(least, _)| range_end == [0] || &least[..] < range_end);
-        let leaves = std::iter::once((first, start)).chain(later.map(|(_, leaf)| (leaf, 0)));
+        let leaves = std::iter::once((first, start)).chain(later.map(|(_, number)| (&self.leaves[*number], 0)));
         leaves.flat_map(move |(leaf, start)| (start..end(leaf)).map(|at| (leaf.key(at), &leaf.versions[at])))
     }
 
@@ -202,14 +209,26 @@ impl Index {
         self.range(&[], &[0])
     }
 
-    fn leaf(&self, key: &[u8]) -> (&[u8], &Leaf) {
-        let (least, leaf) = self.leaves.range::<[u8], _>((Unbounded, Included(key))).next_back().expect("every key has a leaf");
-        (least, leaf)
+    fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
+        self.last = self.number(key);
+        &mut self.leaves[self.last]
     }
 
-    fn leaf_mut(&mut self, key: &[u8]) -> (&[u8], &mut Leaf) {
-        let (least, leaf) = self.leaves.range_mut::<[u8], _>((Unbounded, Included(key))).next_back().expect("every key has a leaf");
-        (least, leaf)
+    fn number(&self, key: &[u8]) -> usize {
+        let last = &self.leaves[self.last];
+        let is_there = !last.ends.is_empty() && last.key(0) <= key && last.below.as_deref().is_none_or(|below| key < below);
+        if is_there { self.last } else { self.search(key).1 }
+    }
+
+    fn search(&self, key: &[u8]) -> (&[u8], usize) {
+        let (least, number) = self.numbers.range::<[u8], _>((Unbounded, Included(key))).next_back().expect("every key has a leaf");
+        (least, *number)
+    }
+
+    fn add_leaf(&mut self, leaf: Leaf) {
+        self.last = self.unused.pop().unwrap_or(self.leaves.len());
+        self.numbers.insert(leaf.key(0).into(), self.last);
+        if let Some(unused) = self.leaves.get_mut(self.last) { *unused = leaf } else { self.leaves.push(leaf) }
     }
 }
 
@@ -225,6 +244,9 @@ impl Leaf {
     /// Where the key is, or where it belongs.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.ends.len());
+        if high > 0 && self.key(high - 1) < key {
+            return Err(high); // Keys often come in order.
+        }
         while low < high {
             let middle = low.midpoint(high);
             match self.key(middle).cmp(key) {
@@ -265,7 +287,7 @@ impl Leaf {
     /// Takes out the upper half.
     fn split(&mut self) -> Self {
         let upper = self.take_from(self.ends.len() / 2);
-        *self = self.take_from(0);
+        *self = Self { below: Some(upper.key(0).into()), ..self.take_from(0) };
         upper
     }
 
@@ -274,7 +296,12 @@ impl Leaf {
         let start = self.start(at);
         let bytes = self.bytes[start..].to_vec();
         self.bytes.truncate(start);
-        Self { bytes, ends: self.ends.drain(at..).map(|end| end - start as u32).collect(), versions: self.versions.drain(at..).collect() }
+        Self {
+            below: self.below.take(),
+            bytes,
+            ends: self.ends.drain(at..).map(|end| end - start as u32).collect(),
+            versions: self.versions.drain(at..).collect(),
+        }
     }
 }
 
@@ -310,6 +337,6 @@ mod tests {
             }
         }
         model.keys().for_each(|key| drop(index.remove(key)));
-        assert_eq!(index.leaves.len(), 1);
+        assert_eq!(index.numbers.len(), 1);
     }
 }

@@ -86,8 +86,7 @@ impl Loading {
     }
 
     fn record(&mut self, key: &Bytes, value: &Bytes) -> Result<(), Corrupt> {
-        let record = Record::from_image(value)?;
-        let view = record.view();
+        let (record, view) = Record::read(value)?;
         let (revision, is_leased) = (view.revision, view.lease != LeaseId::NONE);
         let is_own = match self.kv.store.ordering {
             Ordering::PerKey => key[0] == KEY && key[1..] == *view.key,
@@ -109,7 +108,7 @@ impl Loading {
                 self.changed.push(record.clone());
             }
         }
-        self.kv.store.restore(&record);
+        self.kv.store.restore(&record, &view);
         Ok(())
     }
 

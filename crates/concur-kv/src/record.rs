@@ -112,13 +112,18 @@ impl Record {
 
     /// Reads a record back from an image.
     pub(crate) fn from_image(bytes: &[u8]) -> Result<Self, Malformed> {
+        Self::read(bytes).map(|(record, _)| record)
+    }
+
+    /// The same, with its parts.
+    pub(crate) fn read(bytes: &[u8]) -> Result<(Self, View<'_>), Malformed> {
         let view = parse(bytes).ok_or(Malformed { what: "record" })?;
         let sane = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
         let live = view.create.0 > 0 && view.create <= view.revision && view.version > 0;
         if !sane || !(view.deleted || live) {
             return Err(Malformed { what: "record" });
         }
-        Ok(Self(Arc::from(bytes)))
+        Ok((Self(Arc::from(bytes)), view))
     }
 
     pub(crate) fn view(&self) -> View<'_> {

@@ -205,7 +205,7 @@ impl Store {
             let record = Record::new(view, &mut self.scratch);
             self.dirty.push(Dirty::Kept(record.clone()));
             self.written.push(record.clone());
-            let version = self.values.add(record);
+            let version = self.values.add(record, &view);
             self.digest = self.digest.wrapping_add(version.hash);
             self.used_bytes += version.size_bytes();
             version
@@ -229,12 +229,12 @@ impl Store {
     }
 
     /// Puts in a record of an image. Those of a key come in order.
-    pub(crate) fn restore(&mut self, record: &Record) {
-        let version = self.values.add(record.clone());
+    pub(crate) fn restore(&mut self, record: &Record, view: &View<'_>) {
+        let version = self.values.add(record.clone(), view);
         self.digest = self.digest.wrapping_add(version.hash);
         self.used_bytes += version.size_bytes();
         self.live += u64::from(!version.is_delete());
-        let before = self.keys.write(record.key(), true, |_| version);
+        let before = self.keys.write(view.key, true, |_| version);
         self.live -= u64::from(before.is_some_and(|before| !before.is_delete()));
     }
 

@@ -9,11 +9,11 @@
 
 use crate::hash::hash;
 use crate::index::Version;
-use crate::record::image_key;
+use crate::record::{View, image_key};
 use crate::{Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, StateLost, StoredImage};
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// How many bytes leave memory for one look at the stored image, at most.
@@ -23,8 +23,9 @@ const EVICT_BYTES: usize = 128 << 10;
 #[derive(Debug)]
 pub(crate) struct Values {
     ordering: Ordering,
-    /// By serial number.
-    held: BTreeMap<u64, Record>,
+    /// In order of serial number. A removed record leaves a gap, until half of all are gaps.
+    held: VecDeque<(u64, Option<Record>)>,
+    gaps: usize,
     pub(crate) held_bytes: usize,
     serial_next: u64,
     pub(crate) stored: Option<Arc<dyn StoredImage>>,
@@ -41,26 +42,41 @@ pub struct StoredValue {
 
 impl Values {
     pub(crate) fn new(ordering: Ordering) -> Self {
-        Self { ordering, held: BTreeMap::new(), held_bytes: 0, serial_next: 0, stored: None }
+        Self { ordering, held: VecDeque::new(), gaps: 0, held_bytes: 0, serial_next: 0, stored: None }
     }
 
-    pub(crate) fn add(&mut self, record: Record) -> Version {
-        let version = Version::of(&record, self.serial_next);
+    pub(crate) fn add(&mut self, record: Record, view: &View<'_>) -> Version {
+        let version = Version::of(&record, view, self.serial_next);
         self.serial_next += 1;
         self.held_bytes += record.size_bytes() as usize;
-        self.held.insert(version.serial, record);
+        self.held.push_back((version.serial, Some(record)));
         version
     }
 
     pub(crate) fn remove(&mut self, version: &Version) {
-        if let Some(record) = self.held.remove(&version.serial) {
+        if let Some(record) = self.place(version).and_then(|at| self.held[at].1.take()) {
             self.held_bytes -= record.size_bytes() as usize;
+            self.gaps += 1;
         }
+        if self.gaps > self.held.len() / 2 {
+            self.held.retain(|(_, record)| record.is_some());
+            self.gaps = 0;
+        }
+    }
+
+    /// Where the record of a version is in memory, if it is.
+    fn place(&self, version: &Version) -> Option<usize> {
+        // That is exact unless gaps before it were closed.
+        let guess = usize::try_from(version.serial.checked_sub(self.held.front()?.0)?).unwrap_or(usize::MAX);
+        if self.held.get(guess).is_some_and(|(serial, _)| *serial == version.serial) {
+            return Some(guess);
+        }
+        self.held.binary_search_by_key(&version.serial, |(serial, _)| *serial).ok()
     }
 
     /// The record of a version in the index.
     pub(crate) fn record(&self, key: &[u8], version: &Version) -> Record {
-        if let Some(record) = self.held.get(&version.serial) {
+        if let Some(record) = self.place(version).and_then(|at| self.held[at].1.as_ref()) {
             return record.clone();
         }
         let read = self.image().get(&image_key(self.ordering, key, version.place())).and_then(|found| {
@@ -72,7 +88,7 @@ impl Values {
 
     /// The value of a version, unless it is in memory. With an order per key a later write would replace it on the disk, so it cannot wait.
     pub(crate) fn deferred(&self, key: &[u8], version: &Version) -> Option<StoredValue> {
-        if self.ordering == Ordering::PerKey || self.held.contains_key(&version.serial) {
+        if self.ordering == Ordering::PerKey || self.place(version).is_some() {
             return None;
         }
         let (revision, sub) = version.place();
@@ -89,7 +105,8 @@ impl Values {
     pub(crate) fn evict(&mut self) -> Option<Revision> {
         let stored = self.stored.as_ref().filter(|stored| self.held_bytes > stored.cache_bytes_max())?;
         let (mut bytes, enough) = (0, EVICT_BYTES.min(stored.cache_bytes_max()));
-        let (&serial, last) = self.held.iter().find(|(_, record)| {
+        let mut records = self.held.iter().enumerate().filter_map(|(at, (_, record))| Some((at, record.as_ref()?)));
+        let (at, last) = records.find(|(_, record)| {
             bytes += record.size_bytes() as usize;
             bytes >= enough
         })?;
@@ -99,7 +116,7 @@ impl Values {
             return None;
         }
         let revision = last.revision();
-        self.held = self.held.split_off(&(serial + 1));
+        self.gaps -= self.held.drain(..=at).filter(|(_, record)| record.is_none()).count();
         self.held_bytes -= bytes;
         Some(revision)
     }
