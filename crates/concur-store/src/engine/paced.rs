@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -31,8 +31,9 @@ const STEP_BYTES: usize = 512 << 10;
 const HURRIED_STEP_BYTES: usize = 2 << 20;
 /// The longest pause.
 const REST_MAX: Duration = Duration::from_millis(20);
-/// So many collected bytes are written after a transaction, and so many in the middle of one.
+/// From so many collected bytes on they are written in the background; the next transaction waits for that; even a single write does.
 const COLLECTED_BYTES: usize = 4 << 20;
+const COLLECTED_BYTES_AWAITED: usize = 24 << 20;
 const COLLECTED_BYTES_MAX: usize = 64 << 20;
 
 /// The file. See the [module](self).
@@ -43,10 +44,12 @@ pub(super) struct PacedFile(Arc<Shared>);
 struct Shared {
     file: FileBackend,
     collected: Mutex<Collected>,
-    /// Held while the file changes. It has the pages of one write.
-    writing: Mutex<Vec<u8>>,
+    /// The same file, held while it changes.
+    writing: Mutex<File>,
     /// Whether somebody waits.
     hurried: AtomicBool,
+    /// Whether a thread writes in the background.
+    relieving: AtomicBool,
     /// The longest sync since it was asked for last, in nanoseconds; 0: there was none.
     slowest_ns: AtomicU64,
     failure: OnceLock<io::Error>,
@@ -66,10 +69,11 @@ impl PacedFile {
     pub(super) fn new(file: File) -> Result<Self, DatabaseError> {
         let bytes = file.metadata()?.len();
         Ok(Self(Arc::new(Shared {
-            file: FileBackend::new(file)?,
+            file: FileBackend::new(file.try_clone()?)?,
             collected: Mutex::new(Collected { pages: BTreeMap::new(), bytes, file_bytes: bytes }),
-            writing: Mutex::default(),
+            writing: Mutex::new(file),
             hurried: AtomicBool::new(true),
+            relieving: AtomicBool::new(false),
             slowest_ns: AtomicU64::new(0),
             failure: OnceLock::new(),
         })))
@@ -93,19 +97,39 @@ impl PacedFile {
         drop(self.0.failure.set(error));
     }
 
-    /// Whether enough was collected to be worth a [`flush`](Self::flush).
-    pub(super) fn has_collected(&self) -> bool {
-        lock(&self.0.collected).pages.len() * PAGE_BYTES >= COLLECTED_BYTES
+    /// Call it after each transaction: it has pages written if there are many.
+    pub(super) fn relieve(&self) {
+        let bytes = self.collected_bytes();
+        if bytes >= COLLECTED_BYTES_AWAITED {
+            self.write_down_to(COLLECTED_BYTES);
+        } else if bytes >= COLLECTED_BYTES && self.failure().is_none() && !self.0.relieving.swap(true, Ordering::AcqRel) {
+            let file = self.clone();
+            let write = move || {
+                file.write_down_to(STEP_BYTES);
+                file.0.relieving.store(false, Ordering::Release);
+            };
+            if thread::Builder::new().name("engine-file".into()).spawn(write).is_err() {
+                self.0.relieving.store(false, Ordering::Release);
+            }
+        }
+    }
+
+    fn collected_bytes(&self) -> usize {
+        lock(&self.0.collected).pages.len() * PAGE_BYTES
     }
 
     /// Makes everything durable, or gives the file up.
-    pub(super) fn flush(&self) {
-        let mut run = lock(&self.0.writing);
+    fn flush(&self) {
+        self.write_down_to(0);
+    }
+
+    fn write_down_to(&self, left_bytes: usize) {
+        let file = lock(&self.0.writing);
         while self.failure().is_none() {
             let hurried = self.0.hurried.load(Ordering::Relaxed);
-            match self.step(if hurried { HURRIED_STEP_BYTES } else { STEP_BYTES }, &mut run) {
+            match self.step(if hurried { HURRIED_STEP_BYTES } else { STEP_BYTES }, &file) {
                 Err(error) => self.fail(error),
-                Ok(_) if lock(&self.0.collected).pages.is_empty() => return,
+                Ok(_) if self.collected_bytes() <= left_bytes => return,
                 Ok(_) if hurried => {}
                 Ok(took) => thread::sleep(took.min(REST_MAX)),
             }
@@ -113,12 +137,10 @@ impl PacedFile {
     }
 
     /// Writes and syncs the first pages. Returns how long the sync took.
-    fn step(&self, bytes: usize, run: &mut Vec<u8>) -> io::Result<Duration> {
+    fn step(&self, bytes: usize, file: &File) -> io::Result<Duration> {
         let pages: Vec<_> = lock(&self.0.collected).pages.iter().take(bytes / PAGE_BYTES).map(|(at, page)| (*at, page.clone())).collect();
         for neighbours in pages.chunk_by(|(before, _), (at, _)| before + PAGE_BYTES as u64 == *at) {
-            run.clear();
-            neighbours.iter().for_each(|(_, page)| run.extend_from_slice(page));
-            self.0.file.write(neighbours[0].0, run)?;
+            write_all_at(file, &mut neighbours.iter().map(|(_, page)| IoSlice::new(page)).collect::<Vec<_>>(), neighbours[0].0)?;
         }
         let began = Instant::now();
         self.0.file.sync_data()?;
@@ -228,6 +250,18 @@ impl StorageBackend for PacedFile {
 /// No change can panic half-way, so a poisoned lock still guards a consistent state.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn write_all_at(file: &File, mut pages: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+    while !pages.is_empty() {
+        let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, pages, offset))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        IoSlice::advance_slices(&mut pages, written);
+        offset += written as u64;
+    }
+    Ok(())
 }
 
 fn page_of(offset: u64) -> u64 {

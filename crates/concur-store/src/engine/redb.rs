@@ -37,7 +37,7 @@ use crate::files::{says_no_room, sync_directory};
 pub const ENGINE_FORMAT_VERSION: u64 = 1;
 
 /// After how many bytes a part of a new state is durable: what is left for the end does not grow with the state.
-const INSTALL_SYNC_BYTES: usize = 32 << 20;
+const INSTALL_SYNC_BYTES: usize = 128 << 20;
 
 /// How much of the state one transaction copies into a new file.
 const COPY_BYTES: usize = 4 << 20;
@@ -224,9 +224,7 @@ impl RedbEngine {
 
     fn commit(&self, transaction: WriteTransaction) -> Result<(), EngineError> {
         transaction.commit().map_err(error("commit"))?;
-        if self.file.has_collected() {
-            self.file.flush();
-        }
+        self.file.relieve();
         self.stalled().map_or(Ok(()), Err)
     }
 }

@@ -28,7 +28,7 @@ const COMMAND_BYTES: usize = 64;
 const BACKLOG_BYTES: usize = 1 << 20;
 
 /// How much of a state that is being installed one transaction takes.
-const INSTALL_BYTES_MAX: usize = 4 << 20;
+const INSTALL_BYTES_MAX: usize = 1 << 20;
 
 /// Limits and intervals of an [`EngineThread`].
 #[derive(Clone, Copy, Debug)]

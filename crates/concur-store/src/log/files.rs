@@ -33,6 +33,8 @@ use crate::files::sync_directory;
 /// there is no pause.
 const ZERO_BYTES: u64 = 512 << 10;
 const ZERO_BYTES_HURRIED: u64 = 8 << 20;
+/// How much of a removed segment is freed at once.
+const FREE_BYTES: u64 = 1 << 20;
 const REST_MAX: Duration = Duration::from_millis(20);
 
 /// The disk. See the [module](self).
@@ -42,6 +44,8 @@ pub struct FileDisk {
     direct: bool,
     open: BTreeMap<u64, File>,
     preparing: BTreeMap<u64, JoinHandle<io::Result<File>>>,
+    /// Frees the blocks of the segment that was removed last.
+    freeing: Option<JoinHandle<()>>,
     /// Tells preparing threads to give up, or that somebody waits.
     orders: Arc<Orders>,
     /// For callers whose own buffer is not aligned.
@@ -134,6 +138,7 @@ impl FileDisk {
             direct,
             open: BTreeMap::new(),
             preparing: BTreeMap::new(),
+            freeing: None,
             orders: Arc::default(),
             bounce: AlignedBuffer::default(),
             names: None,
@@ -253,9 +258,17 @@ impl Disk for FileDisk {
 
     fn remove(&mut self, id: u64) -> io::Result<()> {
         self.release(id)?;
-        self.open.remove(&id);
+        let file = self.open.remove(&id);
         fs::remove_file(self.path(id))?;
-        sync_directory(&self.directory)
+        sync_directory(&self.directory)?;
+        let before = self.freeing.take();
+        let free = move || {
+            drop(before.map(JoinHandle::join));
+            drop(file.map(free_in_steps));
+        };
+        // Without a thread, or after an error, closing the file frees its blocks at once.
+        self.freeing = thread::Builder::new().name("wal-free".into()).spawn(free).ok();
+        Ok(())
     }
 
     fn name(&mut self, id: u64) -> io::Result<()> {
@@ -323,6 +336,16 @@ impl Drop for FileDisk {
             drop(handle.join());
         }
     }
+}
+
+/// Frees the blocks of a file without a name. A file system that discards them would hold up every sync for a whole segment.
+fn free_in_steps(file: File) -> io::Result<()> {
+    for steps in (0..file.metadata()?.len() / FREE_BYTES).rev() {
+        let began = Instant::now();
+        file.set_len(steps * FREE_BYTES)?;
+        thread::sleep((2 * began.elapsed()).min(REST_MAX));
+    }
+    Ok(())
 }
 
 /// Creates a file of zeros under a temporary name, then gives it its own.
