@@ -20,6 +20,8 @@ use std::collections::BTreeSet;
 
 /// How many unanswered requests one source gets.
 const ASKED_MAX: u32 = 3;
+/// A learner that gets so many batches in one part is catching up. It tells its progress at once, since its promotion may wait for that.
+const LEAP_BATCHES: usize = 256;
 /// How many bytes a voter collects before it reaches the reconfiguration entry. Beyond this it asks for a snapshot.
 const GATHERED_BYTES_MAX: usize = 32 << 20;
 
@@ -170,7 +172,12 @@ impl<M: StateMachine> Replica<M> {
         self.following.ask_at = self.now + self.settings.config.heartbeat * 2;
         self.send_body(ReplicaSet::one(from), false, Body::FollowWanted { frontier: None, begins: false }, out);
         if !self.life.votes() {
-            return self.execute_fed(entries, out);
+            let is_leap = entries.iter().filter(|fed| !fed.value.is_noop()).count() >= LEAP_BATCHES;
+            self.execute_fed(entries, out);
+            if is_leap {
+                self.tell_everyone(self.other_members(), out);
+            }
+            return;
         }
         if !entries.is_empty() {
             self.following.progressed_at = self.now;

@@ -90,6 +90,21 @@ fn observer_follows_serves_reads_and_forwards_writes() {
 }
 
 #[test]
+fn learner_tells_at_once_that_it_has_caught_up() {
+    let mut pump = ready(setups(3).next().unwrap());
+    let index = observer(&mut pump, "n4", false);
+    pump.isolate(index);
+    for _ in 0..300 {
+        let token = pump.command(0, None, &[7, 1]);
+        pump.ok(token);
+    }
+    pump.mend();
+    pump.until("it has caught up", |pump| pump.count(index, 7) == 300);
+    pump.run(ELECTION / 100);
+    assert_eq!(pump.replica(0).status().peers.last().unwrap().1.lag, Some(0));
+}
+
+#[test]
 fn new_member_is_promoted_and_all_others_may_leave() {
     for setup in setups(1) {
         let mut pump = ready(setup);

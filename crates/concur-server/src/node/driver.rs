@@ -38,7 +38,7 @@ use concur_core::{Mark, StateMachine, Wire};
 use concur_network::Envelope;
 use concur_replica::{Event, ViewAsk};
 use concur_store::engine::EngineEvent;
-use concur_store::log::LogError;
+use concur_store::log::{BLOCK, LogError};
 use group::Wanted;
 use state::{Membership, Room, Upkeep};
 use std::future::poll_fn;
@@ -83,7 +83,8 @@ impl<M: StateMachine> Driver<M> {
     /// Runs until `stop` holds true and everything was handed over, or something fails for good. `drained` ends once the
     /// listeners have finished what they began.
     pub(crate) async fn run(mut self, mut stop: watch::Receiver<bool>, drained: impl Future<Output = ()>) -> Result<(), NodeError> {
-        // What starting the replicas asked for.
+        // The first messages of the replicas need their peers.
+        self.reconfigure()?;
         self.perform().await?;
         loop {
             let stopping = self.wait(Some(&mut stop)).await;
@@ -265,8 +266,9 @@ impl<M: StateMachine> Driver<M> {
                 parts.peers.send(numbers.node(send.to), send.urgent, send.bytes);
             }
         }
-        let sent = parts.peers.flush();
+        let mut sent = parts.peers.flush();
         for group in &mut parts.groups {
+            sent |= !group.out.replies.is_empty();
             group.answer();
             for record in &group.out.records {
                 group.logged_bytes += record.len() as u64;
@@ -275,7 +277,7 @@ impl<M: StateMachine> Driver<M> {
         }
         if parts.log.pending_bytes() > 0 {
             if sent {
-                // The messages leave while the disk works.
+                // Messages and replies leave while the disk works.
                 tokio::task::yield_now().await;
             }
             self.persist()?;
@@ -300,6 +302,7 @@ impl<M: StateMachine> Driver<M> {
     /// Makes what was logged durable, and tells the replicas.
     fn persist(&mut self) -> Result<(), NodeError> {
         let parts = &mut self.parts;
+        let mut padding = (BLOCK - parts.log.pending_bytes() % BLOCK) as u64;
         match parts.log.write() {
             Ok(_) => {}
             Err(LogError::Full { .. }) => {
@@ -314,6 +317,8 @@ impl<M: StateMachine> Driver<M> {
         parts.synced.iter().for_each(|measure| measure(Synced::Log, took));
         for i in self.unsynced.drain(..) {
             let group = &mut parts.groups[i];
+            // Frames are whole blocks. Uncounted, small ones would fill more segments between two checkpoints than the log uses again.
+            group.logged_bytes += std::mem::take(&mut padding);
             group.local.offer(Event::Durable(group.out.through));
         }
         let full = parts.log.is_full();

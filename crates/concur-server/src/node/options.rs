@@ -283,6 +283,7 @@ impl NodeOptions {
             batch_bytes_max: self.batch_bytes_max,
             batches_in_flight_max: self.batches_in_flight_max,
             pending_commands_max: self.pending_commands_max,
+            transfer_bytes_max: TRANSFER_BYTES,
             // No two runs have the same, not even those of a disk and of a copy of it.
             ..Settings::new(Arc::new(config), group.strategy, BootCount(me.start.run))
         }
@@ -307,3 +308,5 @@ pub(crate) struct Membership {
 
 /// Undecided proposals of one proposer, its peers' forwarded ones included.
 const WINDOW_MAX: usize = 1024;
+/// The size of a chunk of a snapshot. A busy member sends about one for each sync of its log.
+const TRANSFER_BYTES: usize = 1 << 20;

@@ -9,7 +9,7 @@
 //! A stream is frames on the bare connection (`framed`), which the driver writes itself. If the other side rejects their preface, as an older
 //! program or an HTTP proxy does, the node dials again and opens a gRPC stream. Each connection negotiates anew.
 //!
-//! Links may lose, and these do rather than buffer: what is sent while there is no connection is dropped, and of bulk the oldest
+//! Links may lose, and these do rather than buffer: what is sent while a peer is unreachable is dropped, and of bulk the oldest
 //! goes when its queue is full. Urgent messages (elections, heartbeats) have a queue of their own that leaves first. Whatever waits
 //! when the socket has room leaves as one message.
 //!

@@ -44,6 +44,7 @@ impl Dial {
             if let Some(known) = lock(&self.shared.directory).peers.get(&peer.node) {
                 peer.clone_from(known);
             }
+            outbox.dial();
             let ended = self.once(&peer, &outbox, &mut pause, &metrics).await;
             outbox.disconnect();
             if outbox.is_closed() {

@@ -44,6 +44,8 @@ struct Queues {
     log_durable: u64,
     /// Something was pushed since the last flush.
     fresh: bool,
+    /// A connection or an attempt has ended, and the next attempt has not begun.
+    unreachable: bool,
     closed: bool,
 }
 
@@ -64,10 +66,10 @@ impl Outbox {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a message, if there is a stream that takes it.
+    /// Queues a message, if there is a connection or one is being made.
     pub(super) fn push(&self, urgent: bool, bytes: Bytes) {
         let mut queues = self.queues();
-        if queues.stream == 0 {
+        if queues.unreachable {
             return;
         }
         queues.fresh = true;
@@ -120,7 +122,12 @@ impl Outbox {
         }
     }
 
-    /// Sends the envelopes that are pushed from here on to a framed connection.
+    /// An attempt to connect begins. What is pushed waits for it, so the first messages of a node that starts are not lost.
+    pub(super) fn dial(&self) {
+        self.queues().unreachable = false;
+    }
+
+    /// Sends the envelopes to a framed connection.
     pub(super) fn connect_framed(&self, writer: Writer, sent: Counter) {
         let mut queues = self.queues();
         queues.streams += 1;
@@ -152,16 +159,19 @@ impl Outbox {
         Outgoing { outbox: self.clone(), number: queues.streams, hello: Some(hello), told: 0, sent }
     }
 
-    /// The newest stream is connected: what is pushed from here on goes to it.
+    /// The newest stream is connected: the envelopes go to it.
     pub(super) fn connect(&self) {
         let mut queues = self.queues();
         queues.stream = queues.streams;
+        if let Some(waker) = queues.waker.take() {
+            waker.wake();
+        }
     }
 
     /// There is no connection: what waits is lost.
     pub(super) fn disconnect(&self) {
         let mut queues = self.queues();
-        queues.stream = 0;
+        (queues.stream, queues.unreachable) = (0, true);
         queues.framed = None;
         queues.failed = None;
         queues.urgent.clear();
@@ -283,10 +293,13 @@ mod tests {
     #[test]
     fn urgent_leaves_first_and_the_oldest_bulk_is_lost() {
         let outbox = Arc::new(Outbox::default());
+        outbox.disconnect();
         outbox.push(false, frame(1));
+        outbox.dial();
+        outbox.push(false, frame(2));
         let _stream = outbox.stream(Hello::default(), Counter::default());
         outbox.connect();
-        assert!(outbox.queues().take().is_empty(), "sent before the connection is lost");
+        assert_eq!(outbox.queues().take(), [frame(2)], "what is sent between two attempts is lost");
         for n in 2..=4 {
             outbox.push(false, frame(n));
         }
