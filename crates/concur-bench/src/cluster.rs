@@ -35,9 +35,9 @@ const CHANGED_WITHIN: Duration = Duration::from_secs(900);
 const ASK_EVERY: Duration = Duration::from_millis(20);
 /// How long one question may wait for its answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Starts before a cluster is given up: another program may take a port between its choice and its use.
+/// Attempts to start a cluster: another program may take a port between its choice and its use.
 const STARTS_MAX: usize = 3;
-/// What of a failed node's messages is shown.
+/// How many of a failed node's last messages are shown.
 const MESSAGES_SHOWN: usize = 12;
 
 /// A program that serves etcd's API and how it is started.
@@ -65,7 +65,7 @@ pub(crate) struct Cluster {
 struct Node {
     name: String,
     client: Endpoint,
-    /// How it was started, and is again.
+    /// The settings for its start and restarts.
     entry: Entry,
     process: Child,
 }
@@ -97,7 +97,7 @@ pub(crate) struct Start<'a> {
     pub(crate) traced: bool,
     /// Whether data and messages stay when the cluster ends.
     pub(crate) keep: bool,
-    /// What each node is told besides; none for [`NODES`] that are told the same.
+    /// Extra arguments for each node. If empty, the cluster has [`NODES`] nodes without any.
     pub(crate) apart: &'a [Vec<String>],
 }
 
@@ -131,7 +131,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Adds a member as operators do: it is named, started with nothing, and votes once it is close enough behind. Answers how long the last two took.
+    /// Adds a member as operators do: registers it, starts it without data, and promotes it once it has caught up. Returns how long the
+    /// last two steps took.
     pub(crate) fn join(&mut self, start: Start) -> Result<Duration, BenchError> {
         let (runtime, place, ports) = (load::runtime()?, self.nodes.len(), free_ports(2)?);
         let url = peer_url(ports[1]);
@@ -147,7 +148,7 @@ impl Cluster {
         Ok(began.elapsed())
     }
 
-    /// Takes the member out that joined last, and its data away.
+    /// Removes the member that joined last, and deletes its data.
     pub(crate) fn leave(&mut self) -> Result<(), BenchError> {
         let Some(id) = self.nodes.last().and_then(|node| node.entry.id) else { return Ok(()) };
         let server = &self.nodes[0].client;
@@ -160,7 +161,7 @@ impl Cluster {
         self.renew_guard()
     }
 
-    /// Kills a node and starts it again; answers how long it took from then until it acknowledged a put.
+    /// Kills a node and starts it again; returns how long it took from then until it acknowledged a put.
     pub(crate) fn restart(&mut self, start: Start, place: usize) -> Result<Duration, BenchError> {
         self.end_guard();
         end(&mut self.nodes[place].process);
@@ -181,7 +182,7 @@ impl Cluster {
         (0..self.nodes.len()).try_for_each(|place| self.wait_for(place, CHANGED_WITHIN))
     }
 
-    /// Runs so many processes beside the nodes that want a core each.
+    /// Runs this many busy processes beside the nodes, each competing for a core.
     pub(crate) fn keep_busy(&mut self, processes: usize) -> Result<(), BenchError> {
         self.end_guard();
         self.busy.iter_mut().for_each(end);
@@ -205,7 +206,7 @@ impl Cluster {
         self.nodes.iter().map(|node| node.client.clone()).collect()
     }
 
-    /// The node that leads, by its place; none where nothing leads or the nodes cannot say.
+    /// The leader's index; `None` if there is no leader or the nodes cannot say.
     pub(crate) fn leader(&self) -> Result<Option<usize>, BenchError> {
         let runtime = load::runtime()?;
         let leader = runtime.block_on(async {
@@ -228,7 +229,7 @@ impl Cluster {
         let mut traces = Vec::new();
         for node in &self.nodes {
             let path = trace_file(&self.dir, &node.name);
-            // The tracer is nobody's child here; its last line tells that it has written all.
+            // The tracer is not a child of this process; its last line shows that it has finished.
             loop {
                 let trace = fs::read_to_string(&path).map_err(|error| at(&path, error))?;
                 let ended = format!("{} ", node.process.id());

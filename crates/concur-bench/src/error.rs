@@ -2,7 +2,7 @@
 
 use crate::Endpoint;
 
-/// Why a measurement came to nothing.
+/// Why a measurement has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     /// The request makes no sense or names something that is not there.

@@ -43,7 +43,7 @@ pub(crate) enum Until {
     Operations(u64),
 }
 
-/// Everything that a run is told.
+/// The settings of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) endpoints: Vec<Endpoint>,

@@ -45,7 +45,7 @@ pub(crate) struct Paced {
 }
 
 impl Paced {
-    /// Puts until `end` is there, and waits for the last answers.
+    /// Puts until `end` completes, and waits for the last answers.
     pub(crate) async fn run(channels: &[Channel], pace: &Pace, end: impl Future<Output = ()>) -> Seen {
         let value = Bytes::from(vec![b'v'; pace.value_bytes]);
         let key = |number: u64| Bytes::from(format!("{}{:08}", pace.prefix, number.wrapping_mul(STRIDE) % pace.keys));

@@ -1,9 +1,9 @@
 //! How long a write waits while nothing happens, while a member joins and while one comes back: on an idle machine, then on a busy one.
 //!
-//! Each system takes one turn with a fresh cluster of three nodes, filled first. Puts come at an even pace, spread over that store; how long
-//! one waited counts from the moment at which it was due, so that a pause shows in all that came meanwhile. Who joins is added as a learner and
-//! promoted once the cluster allows it; who comes back was killed, does not lead, and is asked for nothing. Busy is a machine on which processes
-//! besides want a core each.
+//! Each system takes one turn with a fresh cluster of three nodes, filled first. Puts come at an even pace, spread over that store; how
+//! long one waited counts from the moment at which it was due, so that a pause shows in all that came meanwhile. A joining member is added
+//! as a learner and promoted once the cluster allows it; the restarted member is a killed follower that gets no requests. On a busy
+//! machine, other processes compete for a core each.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::{BenchError, Machine, PausesArgs, SystemUsed, bulk, load};
 const PREFIX: &str = "pauses/";
 /// How long puts go on after what happened.
 const AFTER: Duration = Duration::from_secs(3);
-/// The longest that a busy machine is looked at while nothing happens.
+/// The longest steady-state measurement on a busy machine.
 const BUSY_STEADY_MAX: Duration = Duration::from_secs(30);
 
 /// How long writes waited.
@@ -39,7 +39,7 @@ pub struct Pauses {
     pub rate: f64,
     /// The first system.
     pub ours: Paused,
-    /// What stands beside it.
+    /// The system it is compared with.
     pub theirs: Option<Paused>,
 }
 
@@ -57,7 +57,7 @@ pub struct Paused {
 pub struct Moment {
     /// What happened.
     pub what: String,
-    /// Processes that wanted a core besides.
+    /// Other processes that competed for a core each.
     pub busy: usize,
     /// How long it took.
     pub took_seconds: f64,
@@ -99,14 +99,14 @@ struct Turn<'a, S> {
     args: &'a PausesArgs,
     start: Start<'a>,
     cluster: Cluster,
-    /// Processes that want a core besides.
+    /// Other processes that compete for a core each.
     busy: usize,
     moments: Vec<Moment>,
     say: &'a mut S,
 }
 
 impl<S: FnMut(&str)> Turn<'_, S> {
-    /// All that happens, with so many busy processes besides.
+    /// Measures every event with this many busy processes.
     fn machine_with(&mut self, busy: usize, steady: Duration) -> Result<(), BenchError> {
         self.busy = busy;
         self.cluster.keep_busy(busy)?;

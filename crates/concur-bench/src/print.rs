@@ -146,7 +146,7 @@ fn pairing(Pairing { closed_loop: comparison, open_loop }: &Pairing) -> String {
     text
 }
 
-/// What many of everything cost, as Markdown.
+/// The scaling report, as Markdown.
 pub(crate) fn scaling(scaling: &Scaling) -> String {
     let (ours, theirs) = (&scaling.ours, &scaling.theirs);
     let mut text = setting(&scaling.machine, THREE_NODES, &ours.system, Some(&theirs.system));

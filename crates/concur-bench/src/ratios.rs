@@ -1,4 +1,4 @@
-//! How two systems are compared on a machine that never holds still.
+//! How two systems are compared on a machine whose speed varies.
 //!
 //! The systems take turns, A B B A A B B A and so on, so that a drift of the machine hurts both alike; each pair of turns
 //! that stand together gives one ratio; the median of the ratios is what is quoted, with the smallest and the largest.
@@ -42,7 +42,7 @@ pub(crate) fn paired(rounds: impl IntoIterator<Item = (Option<f64>, Option<f64>)
     })
 }
 
-/// The middle value, or the mean of the two in the middle; none of nothing.
+/// The middle value, or the mean of the two in the middle; `None` if there are no values.
 pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! What each level of read costs in each region: five durable nodes in three regions, which hear each other as late as from there.
+//! What each level of read costs in each region: five durable nodes in three regions, with emulated delays between them.
 //!
 //! A client in each region asks its nearest node, and all regions work at the same time. It puts a key, reads it a few times at one level, and goes on with
 //! the next; its token goes with every call, as a session's does.
@@ -45,7 +45,7 @@ pub struct Regions {
     pub regions: Vec<Region>,
 }
 
-/// What clients of one region waited.
+/// The latencies in one region.
 #[derive(Debug, Serialize)]
 pub struct Region {
     /// Its name.
@@ -69,7 +69,7 @@ fn run_in(args: &RegionsArgs, dir: &Path, say: &mut impl FnMut(&str)) -> Result<
     let filesystem = durable_filesystem(dir)?;
     let (program, strategy) = (args.concur.clone(), args.strategy.clone());
     let mut system: System = concur(&ProgramArgs { etcd: None, concur: program, strategy, concur_args: Vec::new() })?;
-    // A round trip of 202 ms is most of the heartbeat that fits one building.
+    // A round trip of 202 ms is too long for timers that suit one data centre.
     system.trailing.extend(["--lead", "n1", "--heartbeat-interval", "300ms", "--election-timeout", "3s"].map(String::from));
     let homes: Vec<usize> = REGIONS.iter().enumerate().flat_map(|(region, (_, nodes))| vec![region; *nodes]).collect();
     let apart: Vec<Vec<String>> = homes.iter().map(|home| distances(*home, &homes)).collect();

@@ -37,7 +37,7 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(900);
 /// The keys of leases: from here to there.
 const LEASE_KEYS: (&str, &str) = ("scale/lease/", "scale/lease0");
 
-/// What both systems made of it.
+/// The results of both systems.
 #[derive(Debug, Serialize)]
 pub struct Scaling {
     /// Where it ran.
@@ -50,7 +50,7 @@ pub struct Scaling {
     pub rate: f64,
     /// The first system.
     pub ours: Scaled,
-    /// What stands beside it.
+    /// The system it is compared with.
     pub theirs: Scaled,
 }
 
@@ -66,11 +66,11 @@ pub struct Scaled {
 /// One step of a turn.
 #[derive(Debug, Serialize)]
 pub struct Step {
-    /// What is there after it.
+    /// What the cluster holds after the step.
     pub what: String,
-    /// How long it took to come to that, or to end.
+    /// How long the step took.
     pub took_seconds: f64,
-    /// What the latency is of.
+    /// The operation whose latency was measured.
     pub measured: String,
     /// That latency.
     pub latency: Latency,
@@ -78,7 +78,7 @@ pub struct Step {
     pub errors: u64,
     /// Resident memory of the node that takes most, in MiB.
     pub resident_mib: f64,
-    /// What the data of the node that has most take on disk, in MiB.
+    /// Disk use of the node with the most data, in MiB.
     pub disk_mib: f64,
 }
 
@@ -163,7 +163,7 @@ fn plan(args: &ScaleArgs, cluster: &Cluster, clients: usize, connections: usize)
 }
 
 fn clients(args: &ScaleArgs, cluster: &Cluster) -> Result<Seen, BenchError> {
-    // A space of keys that does not grow what later steps find there.
+    // Few keys, so that this step hardly grows the store for later ones.
     let report = load::run(&Plan { keys: 1000, ..plan(args, cluster, args.clients, args.clients) })?;
     Ok(Seen { took: Duration::from_secs_f64(report.seconds), latency: report.latency, errors: report.errors_total() })
 }
@@ -229,7 +229,7 @@ async fn drain(args: &ScaleArgs, channels: &[Channel], due: Instant) -> Result<S
     Ok(Seen { took: began.elapsed(), ..seen })
 }
 
-/// What the files under a directory take; what goes away meanwhile takes nothing.
+/// The size of the files under a directory. Files that vanish meanwhile count as 0.
 pub(crate) fn bytes_under(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let of = |entry: fs::DirEntry| match entry.metadata() {

@@ -227,7 +227,7 @@ impl Caller {
         Caller { link, held: None, timeout, buffer: BytesMut::new() }
     }
 
-    /// Makes sure that a connection stands.
+    /// Connects if there is no connection.
     pub(crate) async fn connect(&mut self) -> Result<(), Failure> {
         if self.held.is_none() {
             self.held = Some(self.link.handle().await?);

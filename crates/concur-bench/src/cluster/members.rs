@@ -11,7 +11,7 @@ use super::{ANSWER_WITHIN, ASK_EVERY};
 use crate::BenchError;
 use crate::wire::Endpoint;
 
-/// Whoever is asked for changes.
+/// The client that requests membership changes.
 pub(super) struct Members(ClusterClient<Channel>);
 
 impl Members {
@@ -20,14 +20,14 @@ impl Members {
         Ok(Self(ClusterClient::new(dial.timeout(ANSWER_WITHIN * 5).connect_lazy())))
     }
 
-    /// Adds a member that does not vote yet; answers its id.
+    /// Adds a member that does not vote yet; returns its id.
     pub(super) async fn add(&mut self, peer_url: &str, within: Duration) -> Result<u64, BenchError> {
         let request = MemberAddRequest { peer_ur_ls: vec![peer_url.into()], is_learner: true };
         let added = insist(within, "add a member", async || self.0.member_add(request.clone()).await).await?;
         added.into_inner().member.map(|member| member.id).ok_or_else(|| BenchError::Failed("a member was added without an id".into()))
     }
 
-    /// Gives a member its vote, once it is close enough behind.
+    /// Promotes a learner once it has caught up.
     pub(super) async fn promote(&mut self, id: u64, within: Duration) -> Result<(), BenchError> {
         insist(within, "give a member its vote", async || self.0.member_promote(MemberPromoteRequest { id }).await).await.map(drop)
     }
@@ -37,7 +37,7 @@ impl Members {
     }
 }
 
-/// Asks until it is granted: what is refused now may be allowed once the others have heard of the change before.
+/// Retries until the cluster accepts: it may refuse a change until the other members have learnt of the previous one.
 async fn insist<T>(within: Duration, what: &str, mut ask: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, BenchError> {
     let until = Instant::now() + within;
     loop {

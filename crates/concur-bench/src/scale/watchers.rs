@@ -28,7 +28,7 @@ pub(super) struct Watchers(JoinSet<Result<(), Status>>);
 
 /// What all streams have seen together.
 struct Board {
-    /// When what was put into a key left.
+    /// When the put to each key was sent.
     sent: HashMap<Bytes, Instant>,
     taken: Histogram<u64>,
     created: usize,
