@@ -123,7 +123,7 @@ impl KeepAlive {
     }
 }
 
-/// Renews a lease once; answers with its time to live, 0 if it is gone.
+/// Renews a lease once; returns its time to live, 0 if it is gone.
 async fn renew(link: &Link, id: i64) -> Result<tonic::Response<i64>, Status> {
     let asks = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
     let mut answers = client!(LeaseClient, link).lease_keep_alive(asks).await?.into_inner();

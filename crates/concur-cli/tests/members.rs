@@ -1,4 +1,4 @@
-//! Who is in, and the strategy, change under load: five members are replaced one at a time by five others, then the group decides by
+//! The membership and the strategy change under load: five members are replaced one at a time by five others, then the group decides by
 //! every other strategy in turn and by the first again. Nothing acknowledged is lost, no strong read is stale, a watch has no gap and
 //! nothing twice.
 //!

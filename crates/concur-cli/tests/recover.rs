@@ -1,7 +1,7 @@
 //! What is left after a loss: a cluster from a snapshot, one node after its quorum was lost for good, a member whose disk was lost, is
 //! damaged, or is not the one on which it voted.
 //!
-//! Members are real processes. What was acknowledged before each loss, and executed by whoever is left, is there afterwards.
+//! Members are real processes. What was acknowledged before each loss, and applied by the surviving members, is there afterwards.
 
 mod common;
 

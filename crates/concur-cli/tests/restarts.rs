@@ -99,7 +99,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Answers with why it was ended.
+    /// Returns the status that ended it.
     async fn run(mut self) -> Status {
         loop {
             match self.follow().await {

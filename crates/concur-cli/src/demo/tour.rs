@@ -34,7 +34,7 @@ struct Tour<'n> {
     held: bool,
 }
 
-/// Shows everything; answers whether every line held.
+/// Shows everything; returns whether every line held.
 pub(super) async fn run(nodes: &Rc<RefCell<Nodes>>, strategy: Strategy) -> Outcome<bool> {
     let clients = nodes.borrow().nodes.iter().map(|node| Client::new(node.client_port, CALL_TIME_MAX)).collect();
     let mut tour = Tour { nodes, clients, held: true };
