@@ -249,8 +249,8 @@ impl Client {
         // That a session is open changes nothing for anybody: another may be opened.
         let mut tries = Tries::new(&self.shared, deadline, false);
         loop {
-            // Another at each attempt: one that is not answered may be decided long after, when a session of that number has been
-            // used and has ended, and would begin it again with nothing executed.
+            // Draw a new id for each attempt. An unanswered attempt may be decided much later, after a session with that id has ended, and
+            // would reopen it with no record of its applied commands.
             let (namespace, session) = (self.shared.options.namespace.clone(), self.shared.sessions.drawn());
             let request = pb::OpenSessionRequest { namespace, session, deadline_ms: tries.attempt_ms()? };
             match tries.attempt(async |mut member| member.open_session(request).await).await {
@@ -298,7 +298,7 @@ pub(crate) struct Tries<'s> {
     deadline: Instant,
     /// Whether what is asked has an effect.
     effect: bool,
-    /// Whether an attempt may have been executed.
+    /// Whether an attempt may have been applied.
     maybe_done: bool,
     attempts: u32,
     /// How many members said that others have the namespace.
@@ -344,7 +344,7 @@ impl<'s> Tries<'s> {
         self.elsewhere += usize::from(verdict == Verdict::Elsewhere);
         let nowhere = self.elsewhere >= self.shared.members.len();
         if matches!(verdict, Verdict::Refused | Verdict::NoSession | Verdict::OtherHistory) || nowhere {
-            // Refused now, an earlier attempt may yet be executed.
+            // This attempt was refused, but an earlier one may still be applied.
             return Err(if self.maybe_done { self.given_up() } else { ClientError::Refused(said(status)) });
         }
         if let Some(place) = self.place.filter(|_| verdict != Verdict::Busy) {

@@ -93,7 +93,7 @@ impl Watching {
         Ok(None)
     }
 
-    /// Takes a reply in; answers with its changes, if it has any.
+    /// Takes a reply in; returns its changes, if it has any.
     fn take(&mut self, reply: pb::WatchReply) -> Result<Option<Vec<Change>>, ClientError> {
         if reply.compacted > 0 {
             return Err(ClientError::Compacted { oldest: reply.compacted });

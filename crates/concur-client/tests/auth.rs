@@ -1,4 +1,4 @@
-//! Users and tokens in a cluster in this program: every member knows them, whatever the strategy, and no door is left open.
+//! Users and tokens in a cluster in this program: every member knows them, whatever the strategy, and every front end checks them.
 
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
 use concur_client::kv::{Asker, Command, Kv, Put, Query};
@@ -40,7 +40,7 @@ async fn enable(channels: &[Channel]) {
     settle(channels).await;
 }
 
-/// Waits until every member has executed what was acknowledged: one that is behind has its callers look again, as in etcd.
+/// Waits until every member has applied what was acknowledged: one that is behind has its callers look again, as in etcd.
 async fn settle(channels: &[Channel]) {
     for channel in channels {
         AuthClient::new(channel.clone()).auth_status(pb::AuthStatusRequest {}).await.unwrap();
