@@ -20,7 +20,7 @@ pub(crate) struct World<P: Cast> {
     pub(crate) orders: BTreeMap<u64, P::Order>,
     /// The most instances that any replica ever applied.
     pub(crate) executed: u64,
-    /// One past the last value that was executed where it came from, ever.
+    /// One past the last value that was applied at its origin, ever.
     pub(crate) acknowledged: u64,
     /// What each read must cover.
     pub(crate) demanded: BTreeMap<(ReplicaId, ReadId), u64>,
@@ -39,12 +39,12 @@ pub(crate) struct Node<P: Cast> {
     pub(crate) disk: ModelDisk<P::Record, P::Message>,
     /// Whether everything is durable at once.
     pub(crate) quick_disk: bool,
-    /// How many instances are executed, and the order of the last.
+    /// How many instances are applied, and the order of the last.
     pub(crate) executed: u64,
     last: Option<P::Order>,
     /// How much of it is durable.
     pub(crate) saved: Mark<P::Order>,
-    /// Decided, and not yet executed.
+    /// Decided, and not yet applied.
     ahead: BTreeMap<u64, (Value, P::Order)>,
     pub(crate) fetches: Vec<(ReplicaId, u64)>,
     pub(crate) refused: Vec<(BatchId, Refusal)>,
@@ -281,7 +281,7 @@ impl<P: Cast> World<P> {
         id
     }
 
-    /// Everything executed here is durable and may be forgotten; records are rewritten as a checkpoint, which is as good as all.
+    /// Everything applied here is durable and may be truncated; records are rewritten as a checkpoint, which is as good as all.
     pub(crate) fn compact(&mut self, i: usize) {
         self.sync(i);
         let node = &mut self.nodes[i];
@@ -344,7 +344,7 @@ impl<P: Cast> World<P> {
         self.wires.is_empty() && self.nodes.iter().all(|node| node.timers.is_empty())
     }
 
-    /// A core on its own, from these records and this executed state.
+    /// A core on its own, from these records and this applied state.
     pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<P::Record>, mark: Mark<P::Order>) -> Result<P, Corrupt> {
         let mut cx = Context::new(Time(0), Rng::new(0), Arc::new(config::<P>(setup, i)));
         P::recover(Boot { records, mark, first: None, fresh: false, boot: BootCount(1) }, &mut cx)

@@ -240,7 +240,7 @@ fn verdict(group: &mut Group, at: u8, below: u64) -> Option<Verdict> {
     })
 }
 
-/// Replica 4 with four commands of lane 0, decided and executed there: on "k", "k", "k" and "other".
+/// Replica 4 with four commands of lane 0, decided and applied there: on "k", "k", "k" and "other".
 fn after_four() -> Group {
     let mut group = Group::new();
     for number in 0..4 {

@@ -41,7 +41,7 @@ pub(crate) struct World {
     cut: BTreeSet<(usize, usize)>,
     faulty: bool,
     decided: BTreeMap<Instance, (Value, Deps)>,
-    /// The order in which interfering batches must be executed: what the first replica to come so far did, a key.
+    /// For each key, the order in which conflicting batches must be applied: that of the first replica to apply them.
     history: BTreeMap<Option<u64>, Vec<BatchId>>,
     acknowledged: BTreeMap<Option<u64>, BTreeSet<BatchId>>,
     pub(crate) notes: BTreeMap<&'static str, u64>,
@@ -63,7 +63,7 @@ struct Node {
     asked: BTreeMap<u64, (Option<u64>, BTreeSet<BatchId>)>,
 }
 
-/// What is executed: batches in order, a key.
+/// The applied batches of each key, in order.
 #[derive(Debug, Clone, Default)]
 struct State {
     logs: BTreeMap<Option<u64>, Vec<BatchId>>,
@@ -144,8 +144,8 @@ impl World {
         world
     }
 
-    /// Runs until every client has made its writes after the faults, and everyone has executed everything; panics if that takes
-    /// longer than `limit`.
+    /// Runs until every client has made its writes after the faults, and everyone has applied everything; panics if that takes longer than
+    /// `limit`.
     pub(crate) fn run(&mut self, limit: Duration) -> Duration {
         while let Some((&(at, sequence), _)) = self.events.first_key_value() {
             let event = self.events.remove(&(at, sequence)).expect("looked at");
@@ -420,7 +420,7 @@ impl World {
         });
     }
 
-    /// Saves the executed state, as an engine would, and sometimes makes a checkpoint of the log.
+    /// Saves the applied state, as an engine would, and sometimes makes a checkpoint of the log.
     fn save(&mut self, at: usize) {
         let after = self.micros(20_000, 80_000);
         self.after(after, Event::Save(at));
@@ -517,7 +517,7 @@ impl World {
         }
     }
 
-    /// Everyone has executed the same batches in the same order, and nothing acknowledged is missing.
+    /// Everyone has applied the same batches in the same order, and nothing acknowledged is missing.
     pub(crate) fn check_end(&self) {
         for node in &self.nodes {
             assert_eq!(node.state.logs, self.history, "seed {}", self.setup.seed);

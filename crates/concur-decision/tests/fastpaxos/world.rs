@@ -25,7 +25,7 @@ pub(crate) fn seal(origin: usize, number: u64) -> Value {
     Value::Seal(Seal { id: id(origin, number), body: Bytes::from_static(b"next") })
 }
 
-/// A core on its own, from these records and this executed state.
+/// A core on its own, from these records and this applied state.
 pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: u64) -> Result<FastPaxos, Corrupt> {
     World::recover(setup, i, records, crate::common::mark(executed, ()))
 }

@@ -26,7 +26,7 @@ pub(crate) fn mark(executed: u64) -> Mark<()> {
     crate::common::mark(executed, ())
 }
 
-/// A core on its own, from these records and this executed state.
+/// A core on its own, from these records and this applied state.
 pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: u64) -> Result<Mencius, Corrupt> {
     World::recover(setup, i, records, mark(executed))
 }

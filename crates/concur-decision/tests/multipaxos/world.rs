@@ -9,7 +9,7 @@ pub(crate) use crate::common::{HEARTBEAT, Setup, batch, r};
 pub(crate) type World = crate::common::World<MultiPaxos>;
 
 impl Cast for MultiPaxos {
-    /// What is decided and nowhere executed has been answered to nobody.
+    /// No client has a reply for a decision that no replica has applied.
     fn demand(world: &World) -> u64 {
         world.executed
     }
@@ -47,7 +47,7 @@ pub(crate) fn mark(executed: u64) -> Mark<()> {
     crate::common::mark(executed, ())
 }
 
-/// A core on its own, from these records and this executed state.
+/// A core on its own, from these records and this applied state.
 pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: u64) -> Result<MultiPaxos, Corrupt> {
     World::recover(setup, i, records, mark(executed))
 }

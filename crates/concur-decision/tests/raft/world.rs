@@ -26,7 +26,7 @@ pub(crate) fn mark(point: Point) -> Mark<Term> {
     crate::common::mark(point.length, point.term)
 }
 
-/// A core on its own, from these records and this executed state.
+/// A core on its own, from these records and this applied state.
 pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: Point) -> Result<Raft, Corrupt> {
     World::recover(setup, i, records, mark(executed))
 }
