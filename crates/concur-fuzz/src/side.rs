@@ -47,7 +47,7 @@ pub(crate) struct Side {
     pub(crate) known: Known,
     pub(crate) streams: BTreeMap<u8, Stream>,
     channels: Vec<Channel>,
-    /// The member that executed the last write: it has what was written.
+    /// The member that applied the last write: it has what was written.
     wrote_at: usize,
     /// The member that was asked last for a write.
     asked_at: usize,
@@ -79,7 +79,7 @@ impl Side {
         Ok(answer.header.map_or(0, |header| header.revision))
     }
 
-    /// Which member is asked the call of this number. A serializable read goes where the last write was executed.
+    /// Which member is asked the call of this number. A serializable read goes where the last write was applied.
     fn member(&self, call: &Call, at: usize) -> usize {
         if call.is_serializable() { self.wrote_at } else { at % self.channels.len() }
     }
@@ -96,7 +96,7 @@ impl Side {
         self.channels[member % self.channels.len()].clone()
     }
 
-    /// Whoever was asked last for a write has executed it.
+    /// The member that took the last write has applied it.
     pub(crate) fn wrote(&mut self) {
         self.wrote_at = self.asked_at;
     }
