@@ -54,7 +54,7 @@ impl Kv {
         self.store.values.held_bytes
     }
 
-    /// Executes a command at a logged time.
+    /// Applies a command at a logged time.
     pub fn execute(&mut self, command: &Command, time_ms: u64) -> Reply {
         let (asker, command) = command.apart();
         self.store.begin();

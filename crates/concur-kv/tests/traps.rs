@@ -314,7 +314,7 @@ fn refused_transaction_changes_nothing() {
     ] {
         assert_eq!(shell.refused(Command::Txn(then(vec![Op::Put(put("b", "")), last]))), error);
     }
-    // What is not executed is not checked.
+    // The store does not check the branch that is not taken.
     let unused = Txn { failure: vec![read(99)], ..then(vec![]) };
     assert!(shell.txn(unused).succeeded);
 }
