@@ -1,4 +1,4 @@
-//! Execute: the replica applies decided batches to the state machine, in order and each once.
+//! The replica applies decided batches to the state machine, in order and each once.
 
 use crate::api::{Output, Refused, Reply};
 use crate::item::{self, Item, Outcome};

@@ -1,7 +1,7 @@
 //! One replica of a group: it takes client requests, has its protocol decide them, and applies the decisions to the state machine.
 //!
 //! ```text
-//! client request ─ admit ─ propose ─ replicate ─ commit ─ execute ─ reply
+//! client request ─ admit ─ propose ─ replicate ─ commit ─ apply ─── reply
 //!                  (level,  (batch,   (protocol;   (decided,  (state    (to the waiting
 //!                   limits,  forward)  persist,     sequenced) machine)   client, stamped)
 //!                   timeout)           send)
