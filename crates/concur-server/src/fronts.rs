@@ -1,6 +1,6 @@
 //! The front ends of a node: which there are, who serves what on which listener, and what each is given.
 //!
-//! One more is a folder beside `etcd` and `native`, and a line in [`ClientServices`], where requests are told apart by their path.
+//! A new front end is a folder beside `etcd` and `native`, and a line in [`ClientServices`], where requests are told apart by their path.
 
 pub(crate) mod listen;
 
@@ -40,18 +40,18 @@ const NATIVE: &str = "/concur.v1.Concur/";
 #[derive(Debug, Default)]
 pub(crate) struct Fronts {
     pub(crate) clients: Option<Listeners>,
-    /// For those who ask for metrics and health only.
+    /// Listeners that serve only metrics and health.
     pub(crate) pages: Listeners,
     /// By namespace, the level of native reads that name none.
     pub(crate) reads: BTreeMap<String, Freshness>,
     etcd: Option<Etcd>,
-    /// Finds out who asks.
+    /// Authenticates callers.
     authority: Arc<Authority>,
-    /// What is counted of the streams between members, for etcd's page.
+    /// Metrics of the streams between members, for etcd's page.
     pub(crate) links: PeerMetrics,
 }
 
-/// What of a node its front ends are given.
+/// The parts of a node that its front ends get.
 pub(crate) struct Given<'n, M> {
     pub(crate) options: &'n NodeOptions,
     pub(crate) identity: Identity,
@@ -62,12 +62,12 @@ pub(crate) struct Given<'n, M> {
 }
 
 impl Fronts {
-    /// Those of a node whose groups are stores.
+    /// The front ends of a node whose groups are stores.
     pub(crate) fn of_stores(options: &NodeOptions) -> Result<Self, NodeError> {
         Ok(Self { authority: Arc::new(Authority::new(&options.auth)?), ..Self::default() })
     }
 
-    /// Has a store served. Answers what measures the log for it.
+    /// Adds a store to serve. Returns the callback that measures syncs for it.
     pub(crate) fn add(
         &mut self,
         options: &NodeOptions,
@@ -92,7 +92,7 @@ impl Fronts {
         })
     }
 
-    /// Tells whoever runs the node where clients reach it.
+    /// Logs where clients reach the node.
     pub(crate) fn log_addresses(&self) {
         if let Some(clients) = &self.clients {
             tracing::info!(addresses = ?clients.addresses(), "listening for clients");
@@ -164,7 +164,7 @@ impl ClientServices {
 
     fn route(&self, request: Request<Body>) -> Answering {
         if let Some(call) = request.uri().path().strip_prefix(NATIVE) {
-            // A watch asks for as long as it is open.
+            // A watch sends requests for as long as it is open.
             let (streams, intake) = (call == "Watch", &self.intake);
             return self.native.clone().call(request.map(|body| if streams { body } else { Body::new(intake.take(body)) }));
         }

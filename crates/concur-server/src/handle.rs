@@ -1,5 +1,5 @@
 //! The request handle: all that may be asked of a group on this node, whatever its state machine. Front ends and embedding programs hold
-//! it, and know nothing else of the node; what only a key-value store has stands in [`store`].
+//! it, and know nothing else of the node; what only a key-value store has is in [`store`].
 //!
 //! Requests cross to the node's thread by one bounded queue, each answer comes back by a one-shot channel: no task is spawned and no lock
 //! taken for a request. When the queue is full a request is refused at once. Every request is answered once.
@@ -24,13 +24,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// How often a change is looked at again for which too few of the next voters were there.
+/// How often a change is retried after a temporary refusal.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The answer to a command or a query.
 pub type Answer = Result<Reply, Refused>;
 
-/// Why members or strategy are as they were.
+/// Why a change of membership or strategy did not succeed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReconfigureError {
     /// The group refuses the change; nothing was done.
@@ -44,9 +44,9 @@ pub enum ReconfigureError {
 /// Called once with the state of a read, on the node's thread.
 pub type Look<M> = Box<dyn FnOnce(Result<(&M, Stamp), Refused>) + Send>;
 
-/// What is asked.
+/// A request to a group.
 pub enum Ask<M> {
-    /// Execute a command.
+    /// Apply a command.
     Command {
         /// Its place in a session, if it has one.
         session: Option<InSession>,
@@ -57,7 +57,7 @@ pub enum Ask<M> {
         /// Where the answer goes.
         reply: oneshot::Sender<Answer>,
     },
-    /// Answer or execute something after what a token names.
+    /// Serve a read or a write after everything that a token covers.
     Token {
         /// What the client has seen and written.
         token: ReadToken,
@@ -79,7 +79,7 @@ pub enum Ask<M> {
     },
     /// Answer a query in the state machine's encoding.
     Query {
-        /// What it must not miss.
+        /// The read's consistency.
         consistency: Consistency,
         /// The query.
         body: Bytes,
@@ -90,32 +90,32 @@ pub enum Ask<M> {
     },
     /// Look at the state.
     Look {
-        /// What it must not miss.
+        /// The read's consistency.
         consistency: Consistency,
         /// What is read.
         footprint: Footprint,
         /// When the caller stops waiting.
         deadline: Instant,
-        /// What is called with it.
+        /// The function to call with the state.
         run: Look<M>,
     },
-    /// Change who is in, or the strategy.
+    /// Change the membership or the strategy.
     Change {
-        /// What.
+        /// The change to make.
         change: Change,
         /// When the caller stops waiting.
         deadline: Instant,
         /// Where the answer goes; its body is a [`concur_peers::Outcome`].
         reply: oneshot::Sender<Answer>,
     },
-    /// Leave to look at the whole executed state where it is kept, as of a barrier if one can be had in time.
+    /// Get access to the whole applied state in the engine, after a read barrier if one completes in time.
     Kept {
-        /// When the barrier is given up.
+        /// When the node stops waiting for the barrier.
         deadline: Instant,
-        /// Where the leave goes.
+        /// Where the answer goes.
         reply: oneshot::Sender<Kept>,
     },
-    /// Say how the group is.
+    /// Report the group's status.
     Status(oneshot::Sender<GroupStatus>),
     /// Give unused space of the storage engine back to the file system.
     Defragment(oneshot::Sender<Result<(), DefragmentError>>),
@@ -124,18 +124,18 @@ pub enum Ask<M> {
 /// Why the storage engine gives no space back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DefragmentError {
-    /// What a snapshot shows has to stay.
+    /// An open snapshot still needs its pages.
     #[error("a snapshot is being taken; try again when it is done")]
     Busy,
-    /// What is kept is moved first.
+    /// The disk has no room for moving the data.
     #[error("the disk has too little room to move what is kept")]
     NoSpace,
-    /// Nobody answers any more.
+    /// The node or its engine has stopped.
     #[error("the node is stopping")]
     Stopped,
 }
 
-/// A group's executed state where it is kept, with everything that this node had executed.
+/// A group's state in the engine, with everything that this node had applied.
 #[derive(Clone)]
 pub struct Kept {
     pub(crate) engine: Arc<dyn EngineRead>,
@@ -145,7 +145,7 @@ pub struct Kept {
 }
 
 impl Kept {
-    /// A view that stays as it is. Reads from the disk: not on the node's thread.
+    /// Opens an immutable view. It reads from the disk, so do not call it on the node's thread.
     pub fn view(&self) -> Result<View, EngineError> {
         let nothing = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
         self.engine.view(self.group)?.ok_or_else(nothing)
@@ -167,24 +167,24 @@ pub struct MemberStatus {
     pub node: u64,
     /// Whether it was heard lately; a node hears itself.
     pub heard: bool,
-    /// The epoch that it said to be in.
+    /// The epoch that it reported.
     pub epoch: u64,
     /// By how many decisions it lags behind this node, if it is in the same epoch.
     pub lag: Option<u64>,
     /// Where clients reach it, if it said so.
     pub client_urls: Vec<String>,
-    /// What it was started as, if it came in by its address alone and said so.
+    /// The name it was started with, if it was added by address alone and has reported one.
     pub started_as: String,
 }
 
 impl MemberStatus {
-    /// What it is called: as it was started, where the configuration has only its address.
+    /// Its name: the one it was started with, if the configuration has only its address.
     pub fn name(&self) -> &str {
         if self.started_as.is_empty() { &self.member.name } else { &self.started_as }
     }
 }
 
-/// How a group is, as one node sees it.
+/// A group's status, as one node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupStatus {
     /// The configuration in force.
@@ -195,11 +195,11 @@ pub struct GroupStatus {
     pub change: Option<String>,
     /// If this node leads and another voter is preferred: who, and what the hand-over waits for, in words.
     pub lead_waits: Option<String>,
-    /// How long the latest passage to another epoch took here.
+    /// How long the latest epoch change took here.
     pub passage: Option<Duration>,
-    /// Everybody.
+    /// All members.
     pub members: Vec<MemberStatus>,
-    /// From whom this node follows; 0: from nobody.
+    /// The member whose feed this node follows; 0: none.
     pub follows: u64,
     /// The group.
     pub group: GroupId,
@@ -211,17 +211,17 @@ pub struct GroupStatus {
     pub role: &'static str,
     /// The epoch.
     pub epoch: u64,
-    /// The member that leads or stands for it, by id; 0: none known.
+    /// The member that leads or acts as the leader, by id; 0: none known.
     pub leader: u64,
-    /// Its term, or what stands for it.
+    /// Its term, or the protocol's equivalent.
     pub term: u64,
-    /// Instances executed.
+    /// Instances applied.
     pub executed: u64,
     /// Exactly what is applied here: [`Consistency::After`] this, a read of any member misses nothing of it.
     pub applied: Frontier,
-    /// Of these, how many the engine holds durably.
+    /// How many applied instances the engine holds durably.
     pub stored: u64,
-    /// Instances known and not executed.
+    /// Instances known and not applied.
     pub behind: u64,
     /// Commands that wait.
     pub pending: u64,
@@ -259,13 +259,13 @@ impl<M> std::fmt::Debug for Handle<M> {
 }
 
 impl<M: StateMachine> Handle<M> {
-    /// A handle whose requests somebody takes from the queue, at most so many at a time.
+    /// Returns a handle and its queue, which holds at most `asks_max` requests.
     pub fn new(asks_max: usize) -> (Self, mpsc::Receiver<Ask<M>>) {
         let (asks, receiver) = mpsc::channel(asks_max);
         (Self { asks }, receiver)
     }
 
-    /// Executes a command, at most once if it has a place in a session.
+    /// Proposes a command and waits for its reply. Within a session the group applies it at most once.
     pub async fn execute(&self, session: Option<InSession>, body: Bytes, timeout: Duration) -> Answer {
         self.execute_by(session, body, Instant::now() + timeout).await
     }
@@ -280,13 +280,13 @@ impl<M: StateMachine> Handle<M> {
         self.ask(|reply| Ask::Open { session, deadline, reply }).await?
     }
 
-    /// Answers a query. A [`Level`] says how fresh, and a [`Consistency`] more exactly.
+    /// Answers a query at a [`Level`], or at a more exact [`Consistency`].
     pub async fn query(&self, level: impl Into<Consistency>, body: Bytes, timeout: Duration) -> Answer {
         let (consistency, deadline) = (level.into(), Instant::now() + timeout);
         self.ask(|reply| Ask::Query { consistency, body, deadline, reply }).await?
     }
 
-    /// Looks at the state as fresh as `level` asks for: a [`Level`] or a [`Consistency`]. In a partial order a strong look is at one key.
+    /// Reads the state at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one key.
     pub async fn look<T, F>(
         &self,
         level: impl Into<Consistency>,
@@ -317,7 +317,7 @@ impl<M: StateMachine> Handle<M> {
             footprint,
             deadline,
             run: Box::new(move |state| {
-                // Whoever is gone is not worked for.
+                // Skip the work if the caller has left.
                 if !reply.is_closed() {
                     let _ = reply.send(state.map(|(machine, stamp)| (look(machine), stamp)));
                 }
@@ -326,7 +326,7 @@ impl<M: StateMachine> Handle<M> {
         self.ask(ask).await?
     }
 
-    /// Changes who is in, or the strategy. The reply's body is a [`concur_peers::Outcome`].
+    /// Changes the membership or the strategy. The reply's body is a [`concur_peers::Outcome`].
     pub async fn change(&self, change: Change, timeout: Duration) -> Answer {
         self.change_by(change, Instant::now() + timeout).await
     }
@@ -335,8 +335,8 @@ impl<M: StateMachine> Handle<M> {
         self.ask(|reply| Ask::Change { change, deadline, reply }).await?
     }
 
-    /// Changes who is in, or the strategy. Where that is refused for a reason that `passes`, it is tried again until the time is up, as
-    /// any request without a quorum is: a member whose disk stalled, or that was not yet heard in this epoch, is there in a moment.
+    /// Changes the membership or the strategy. Retries until the timeout while `passes` calls the refusal temporary, as any request waits
+    /// for a quorum: a member whose disk stalled, or that was not yet heard in this epoch, may be back in a moment.
     pub(crate) async fn change_patiently(&self, change: Change, timeout: Duration, passes: fn(&ChangeError) -> bool) -> Answer {
         let deadline = Instant::now() + timeout;
         loop {
@@ -350,8 +350,8 @@ impl<M: StateMachine> Handle<M> {
         }
     }
 
-    /// Changes who is in, or the strategy; the answer is the configuration that this led to. While another change is under way, or too
-    /// few of the next voters are there, it waits for as long as it may.
+    /// Changes the membership or the strategy, and returns the resulting configuration. Waits up to `timeout` while another change is under
+    /// way or too few of the next voters are available.
     pub async fn reconfigure(&self, change: Change, timeout: Duration) -> Result<Configuration, ReconfigureError> {
         let passes = |why: &ChangeError| matches!(why, ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. });
         let reply = self.change_patiently(change, timeout, passes).await?;
@@ -363,8 +363,8 @@ impl<M: StateMachine> Handle<M> {
         }
     }
 
-    /// The whole executed state: with everything that was acknowledged by now, if the others can be asked in time; in a namespace
-    /// ordered per key, as this node has it.
+    /// The whole applied state. It includes every write acknowledged so far, if the other members answer in time. In a namespace ordered
+    /// per key it is this node's own state.
     pub async fn kept(&self, timeout: Duration) -> Result<Kept, Refused> {
         self.kept_by(Instant::now() + timeout).await
     }
@@ -373,7 +373,7 @@ impl<M: StateMachine> Handle<M> {
         self.ask(|reply| Ask::Kept { deadline, reply }).await
     }
 
-    /// How the group is.
+    /// The group's status.
     pub async fn status(&self) -> Result<GroupStatus, Refused> {
         self.ask(Ask::Status).await
     }
@@ -383,7 +383,7 @@ impl<M: StateMachine> Handle<M> {
         self.ask(Ask::Defragment).await.unwrap_or(Err(DefragmentError::Stopped))
     }
 
-    /// Whether nobody takes requests any more.
+    /// Whether the node has stopped taking requests.
     pub(crate) fn is_closed(&self) -> bool {
         self.asks.is_closed()
     }
@@ -394,7 +394,7 @@ impl<M: StateMachine> Handle<M> {
             mpsc::error::TrySendError::Full(_) => Refused::Busy,
             mpsc::error::TrySendError::Closed(_) => Refused::Stopping,
         })?;
-        // Without an answer the node is gone: what was proposed may still be executed.
+        // Without an answer the node is gone: what was proposed may still be applied.
         answer.await.map_err(|_| Refused::Unknown)
     }
 }

@@ -1,4 +1,4 @@
-//! Whom plain HTTP is answered: the origins of pages in browsers, and the hosts that requests may name.
+//! Access rules for plain HTTP: the origins of pages in browsers, and the hosts that requests may name.
 //!
 //! Both are etcd's: `--cors` says which pages may read answers, `--host-whitelist` which `Host` a request without TLS may have, against
 //! pages that point a name of theirs at this machine (CVE-2018-5702). gRPC is not concerned: no browser speaks it.
@@ -11,7 +11,7 @@ use crate::serve::{Encrypted, text};
 
 const ANY: &str = "*";
 
-/// Whom plain HTTP is answered.
+/// Access rules for plain HTTP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpRules {
     /// Origins whose pages may read answers; `*`: all.
@@ -29,7 +29,7 @@ impl Default for HttpRules {
 }
 
 impl HttpRules {
-    /// The answer to what is not let in, and to a browser that asks first.
+    /// The immediate response to a refused request or a CORS preflight.
     pub(crate) fn at_once<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let encrypted = request.extensions().get::<Encrypted>().is_some();
         let any = self.hosts.is_empty() || self.hosts.iter().any(|host| host == ANY);

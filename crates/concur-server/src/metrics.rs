@@ -1,13 +1,11 @@
 //! What a node counts and measures, and the page that shows it.
 //!
-//! One [`Metrics`] a node and namespace, with a registry of its own, so that several nodes can live in one program. The names
-//! that etcd's dashboards use stand beside our own `concur_*`, which carry namespace, strategy and region. What happens often
-//! is counted where it happens, by counters found once; what is merely a state (leader, sizes, revisions) is read when the
-//! page is asked for.
+//! One [`Metrics`] a node and namespace, with a registry of its own, so that several nodes can live in one program. The names that etcd's
+//! dashboards use stand beside our own `concur_*`, which carry namespace, strategy and region. Frequent events increment counters that were
+//! looked up once; states (leader, sizes, revisions) are read at each scrape.
 //!
-//! The text is OpenMetrics for whoever asks for it, and Prometheus' own otherwise (`plain`). Bytes of clients are those on the wire, of all that
-//! they speak.
-//! Not here: traces and logs.
+//! The text is OpenMetrics if the scraper asks for it, and Prometheus' own otherwise (`plain`). Client traffic counts the bytes on the
+//! wire, in every protocol. Not here: traces and logs.
 
 mod ending;
 mod epochs;
@@ -43,7 +41,7 @@ use crate::watch::Counts;
 /// The content type of the page.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The content type for whoever does not ask for that.
+/// The content type for scrapers that do not ask for OpenMetrics.
 pub const PLAIN_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 macro_rules! calls {
@@ -148,7 +146,7 @@ pub struct Metrics {
     started: Vec<Counter>,
     succeeded: Vec<Counter>,
     handled: Family<Handled, Counter>,
-    /// How long each call took that is answered once; of those that were made.
+    /// The duration of each kind of unary call, created at its first use.
     handling: Vec<OnceLock<Histogram>>,
     handling_of: Family<Started, Histogram, fn() -> Histogram>,
     states: States,
@@ -165,13 +163,13 @@ pub struct Metrics {
     pub peers: PeerMetrics,
     /// What the watches of the namespace count.
     pub watches: Arc<Counts>,
-    /// How often `/health` said that all is well, and that it is not; etcd's names have no suffix.
+    /// How often `/health` succeeded. It is a gauge because etcd's name has no suffix.
     pub health_successes: Gauge,
-    /// The other.
+    /// How often `/health` failed.
     pub health_failures: Gauge,
 }
 
-/// What is set when the page is asked for.
+/// The metrics that are set at each scrape.
 #[derive(Debug, Default)]
 struct States {
     has_leader: Gauge,

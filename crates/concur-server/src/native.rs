@@ -3,12 +3,12 @@
 //! Commands and queries are bytes in the encoding of the namespace's state machine. A namespace in which this node does not vote
 //! is refused with the names of those that do.
 //!
-//! A status says what its caller must know to try again: `ResourceExhausted` and `Unavailable` that nothing was done,
-//! `DeadlineExceeded` that it may be done yet, `Aborted` that the session is not known and nothing was done,
-//! `FailedPrecondition` that another node is to be asked. What is left is wrong wherever it is asked.
+//! A status says what its caller must know to try again: `ResourceExhausted` and `Unavailable` that nothing was done, `DeadlineExceeded`
+//! that it may be done yet, `Aborted` that the session is not known and nothing was done, `FailedPrecondition` that another node is to be
+//! asked. Any other status means that every node would refuse the request.
 //!
-//! In a store with auth on, a request shows a token as one of etcd's API does (it is had there), and a command or query is judged as
-//! that user's; changes and snapshots are for the role `root`, everything else for users.
+//! In a store with auth on, a request carries a token obtained through etcd's API, and a command or query runs with that user's
+//! permissions. Changes and snapshots need the role `root`; everything else needs a user.
 //!
 //! A read names its level, and a token where the level rests on one ([`ReadToken`]). The stamp says at which level it was served, which is a
 //! weaker one only if the request allows that, and has the token that covers the answer too.
@@ -46,7 +46,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// The metadata by which a read leaves its level to the namespace.
 const LEVEL: &str = "concur-level";
 
-/// How long a node tries to catch up before it is saved as it is.
+/// How long a node tries to catch up before it sends a snapshot of the state that it has.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 /// The native API of one node.
@@ -74,7 +74,7 @@ pub(crate) struct Served {
 
 struct Shared {
     served: Served,
-    /// Finds out who asks.
+    /// Authenticates callers.
     authority: Arc<Authority>,
     /// A snapshot is a copy of the state: there is one at a time.
     snapshots: Arc<Semaphore>,

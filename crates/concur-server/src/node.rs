@@ -1,12 +1,12 @@
 //! One node: opens its data directory, starts a replica of each of its groups, listens, and runs the driver.
 //!
-//! A node is one thread with one current-thread runtime, on which the front ends, consensus, the peers' links and execution
-//! all run; the engine writes on a thread of its own. [`Node::open`] does everything that can be refused (the directory, the log,
-//! the ports) and [`Node::run`] runs until told to stop.
+//! A node is one thread with one current-thread runtime, on which the front ends, consensus, the peers' links and the state machines all
+//! run; the engine writes on a thread of its own. [`Node::open`] does everything that can fail at the start (the directory, the log, the
+//! ports) and [`Node::run`] runs until told to stop.
 //!
-//! The data directory remembers the system it belongs to: names of members, and each group's strategy, order and voters. Started
-//! under another description the node refuses, since votes that were cast in one quorum system say nothing in another. Once a
-//! configuration was changed while the system ran, the state knows better than any description, and a difference is only told.
+//! The data directory records the system it belongs to: names of members, and each group's strategy, order and voters. The node refuses to
+//! start under another description, since votes cast in one quorum system mean nothing in another. After a reconfiguration the stored state
+//! overrides the description, and the node only reports a difference.
 //!
 //! A node that joins a cluster asks its members which one it is (`join.rs`) and follows until it is given a vote.
 
@@ -46,7 +46,7 @@ use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Told how long each synchronisation took.
+/// Receives the duration of each sync.
 pub(crate) type Measure = Box<dyn Fn(Synced, Duration)>;
 
 /// What a disk made durable.
@@ -86,8 +86,8 @@ pub struct Node<M: StateMachine> {
     #[cfg(feature = "serve")]
     fronts: Fronts,
     ready: watch::Sender<bool>,
-    /// What runs it. It is named where the node is opened, so that a node of stores is compiled in this crate alone, and not again in
-    /// each program that runs one.
+    /// The function that runs the node. It is chosen where the node is opened, so that a node of stores is compiled in this crate alone,
+    /// and not again in each program that runs one.
     runs: fn(Self, watch::Receiver<bool>) -> Runs,
 }
 
@@ -134,7 +134,7 @@ impl<M: StateMachine> Node<M> {
         self.ready.subscribe()
     }
 
-    /// Where clients are listened to.
+    /// The addresses of the client listeners.
     #[cfg(feature = "serve")]
     pub fn client_addresses(&self) -> Vec<std::net::SocketAddr> {
         self.fronts.clients.as_ref().map(Listeners::addresses).unwrap_or_default()

@@ -11,11 +11,11 @@
 //! When the stop signal comes, the listener closes, each connection is sent GOAWAY (or `Connection: close`) and may finish
 //! what it began, until the deadline; then the rest is cut.
 //!
-//! A listener with TLS agrees on keys in the connection's own task, within a time; a caller that its certificate names is in the
+//! A listener with TLS does the handshake in the connection's own task, with a timeout; the name in a caller's certificate is in the
 //! extensions of its requests ([`concur_tls::ClientName`]).
 //!
-//! A client that pings more often than [`ServeLimits::ping_apart_min`] is cut (`pings`). One that names no authority that can be read is served all
-//! the same (`authority`).
+//! A client that pings more often than [`ServeLimits::ping_apart_min`] is cut (`pings`). One with an invalid authority is served all the
+//! same (`authority`).
 //!
 //! Requests' deadlines are not here: those belong to the services.
 
@@ -82,14 +82,14 @@ const REFUSAL_TIME: Duration = Duration::from_secs(1);
 /// How long to wait before accepting again when the process is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What is listened on.
+/// A listening socket and its settings.
 #[derive(Debug)]
 pub struct Socket {
     /// Where connections come from.
     pub listener: Listener,
     /// How they are encrypted, if they are.
     pub tls: Option<Arc<ServerTls>>,
-    /// What is counted of them.
+    /// Their byte counters.
     pub traffic: Arc<Traffic>,
 }
 
@@ -192,7 +192,7 @@ where
     drain(tasks, limits.drain_time_max).await
 }
 
-/// Returns once the signal is given, or nobody is left to give it.
+/// Returns once the signal is given, or its sender is dropped.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
@@ -223,8 +223,8 @@ fn builder(limits: &ServeLimits) -> Builder<TokioExecutor> {
         .max_frame_size(limits.frame_bytes_max)
         .max_header_list_size(limits.header_bytes_max)
         .max_send_buf_size(limits.send_buffer_bytes_max)
-        // Calls that clients gave up before they were looked at: as many as may be under way, or one burst of them would cut every watch and
-        // lease of the connection.
+        // Allow as many calls cancelled before acceptance as may be under way, or one burst of them would cut every watch and lease of the
+        // connection.
         .max_pending_accept_reset_streams(limits.streams_max as usize)
         .keep_alive_interval((!limits.ping_interval.is_zero()).then_some(limits.ping_interval))
         .keep_alive_timeout(limits.ping_time_max)

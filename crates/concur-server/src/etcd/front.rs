@@ -1,9 +1,9 @@
 //! Sends each request to the service that its path names.
 //!
-//! A [`Front`] is what [`serve`](crate::serve::serve) is given: gRPC calls go to the services of etcd's API and to the health
-//! check and to reflection, JSON under `/v3/` to the gateway, everything else to the pages of `pages`. `unary` takes the frequent calls before that. Its clones
-//! share all that it holds. Whom browsers may speak for is said by [`HttpRules`]. Calls that come while the node is starting wait until it is ready,
-//! as etcd takes none before.
+//! A [`Front`] is what [`serve`](crate::serve::serve) is given: gRPC calls go to the services of etcd's API and to the health check and to
+//! reflection, JSON under `/v3/` to the gateway, everything else to the pages of `pages`. `unary` takes the frequent calls before that. Its
+//! clones share all that it holds. [`HttpRules`] names the allowed origins and hosts. Calls that come while the node is starting wait until
+//! it is ready, as etcd takes none before.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl Front {
     /// Answers any request.
     pub(crate) fn route(&self, request: Request<Body>) -> Answering {
         if is_grpc(&request) {
-            // These ask for as long as they are open.
+            // These streams send requests for as long as they are open.
             let streams = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"].contains(&request.uri().path());
             return self.rpc(request.map(|body| if streams { body } else { Body::new(self.intake.take(body)) }));
         }
@@ -138,7 +138,7 @@ impl Front {
         })
     }
 
-    /// Answers a call of gRPC, or one that was made of something else. An answer that is [`Large`] is left to be written.
+    /// Answers a call of gRPC, or one that was translated from JSON. An answer that is [`Large`] is left for the caller to encode.
     pub(crate) fn answer(&self, request: Request<Body>) -> Answering {
         Box::pin(worded(self.service(request)))
     }

@@ -5,10 +5,10 @@
 //! So every check, count and refusal is the services' own, and a call that is served is served here too. Which path is which call is a
 //! table (`paths`); fields, enums and the forms of numbers and bytes come from the descriptors of the `.proto` files.
 //!
-//! Fields have their names from the `.proto` files (`cluster_id`) and are taken in camel case too; 64-bit integers are texts and are taken
-//! as numbers too; bytes are base64; what has its default is left out; fields that nobody knows are ignored. Streams are read as objects
-//! one after the other and answered as lines of `{"result":…}`, the last of which may be `{"error":…}`. A refusal has the status of HTTP
-//! that grpc-gateway gives its code, and a body with `error`, `message` and `code`: clients of older and newer etcd look at one or the other.
+//! Fields have their names from the `.proto` files (`cluster_id`) and are taken in camel case too; 64-bit integers are strings and are
+//! taken as numbers too; bytes are base64; default values are left out; unknown fields are ignored. Streams are read as objects one after
+//! the other and answered as lines of `{"result":…}`, the last of which may be `{"error":…}`. A refusal has the status of HTTP that
+//! grpc-gateway gives its code, and a body with `error`, `message` and `code`: clients of older and newer etcd look at one or the other.
 //!
 //! Bounds: a request is as large as a gRPC message may be, in base64; answers of a stream wait for their reader, a few at a time; large
 //! ones are written on another thread.
@@ -82,7 +82,7 @@ async fn serve(front: Front, call: Call, request: Request<Body>) -> Result<Respo
     *asked.version_mut() = http::Version::HTTP_2;
     *asked.headers_mut() = metadata(&parts.headers);
     *asked.extensions_mut() = parts.extensions;
-    // As at etcd's gateway: a certificate opens the connection, and who asks is told by a token alone.
+    // As at etcd's gateway: a certificate opens the connection, and only a token identifies the caller.
     asked.extensions_mut().remove::<concur_tls::ClientName>();
     let mut answered = front.answer(asked).await.unwrap_or_else(|never| match never {});
     if let Some(large) = answered.extensions_mut().remove::<Large>() {
@@ -101,12 +101,12 @@ async fn serve(front: Front, call: Call, request: Request<Body>) -> Result<Respo
 async fn unary(answers: &mut Answers) -> Result<Response<Body>, Status> {
     let message = answers.next().await?.ok_or_else(|| Status::internal("the call ended without an answer"))?;
     let text_of = json_of(&answers.output, message).await?;
-    // The status comes behind the message.
+    // The status comes after the message.
     answers.next().await?;
     Ok(text(StatusCode::OK, JSON, text_of))
 }
 
-/// Answers with a line a message, once there is a first one; until then a refusal has a status of its own.
+/// Streams one line for each message. A refusal before the first message gets its own HTTP status.
 async fn stream(mut answers: Answers) -> Result<Response<Body>, Status> {
     let first = match answers.next().await {
         Ok(first) => first,
@@ -195,7 +195,7 @@ async fn read_all(mut body: Body, input: MessageDescriptor, bytes_max: usize, to
     }
 }
 
-/// What of a request's headers is the call's: who asks, and what was marked as metadata.
+/// The headers that the call gets: the credentials, and those marked as metadata.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

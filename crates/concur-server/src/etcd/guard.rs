@@ -1,8 +1,8 @@
-//! What each call needs before it is begun.
+//! The permission that each call needs.
 //!
-//! Most calls are judged by the store, with the users and roles as they are when the command is executed or the read is answered.
-//! What the store does not see (members, the leader, the disk) is judged here, against what this node has executed, as in etcd. The
-//! match names every call: one that is added must be given a line, and without a [`Caller`] it reaches nothing.
+//! The store checks most calls, with the users and roles as they are when the command is applied or the read is answered. What the store
+//! does not see (members, the leader, the disk) is checked here, against what this node has applied, as in etcd. The match names every
+//! call: one that is added must be given a line, and without a [`Caller`] it reaches nothing.
 
 use std::future::Future;
 use std::time::Instant;
@@ -18,9 +18,9 @@ use crate::metrics::Call;
 /// What a call needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Nothing: it is how one becomes a user, or says nothing of the cluster.
+    /// Nothing: the call logs a user in, or reveals nothing of the cluster.
     Nothing,
-    /// What the store says.
+    /// The store checks the permission.
     Judged,
     /// A user.
     User,
@@ -31,19 +31,19 @@ enum Need {
 fn need(call: Call) -> Need {
     match call {
         Call::Authenticate | Call::HealthCheck | Call::HealthWatch => Need::Nothing,
-        // Anybody may ask; a token that is shown must be a good one all the same.
+        // Anybody may call this, but a token, if sent, must be valid.
         Call::AuthStatus => Need::Judged,
         Call::Range | Call::RangeStream | Call::Put | Call::DeleteRange | Call::Txn | Call::Compact | Call::Watch => Need::Judged,
         Call::LeaseGrant | Call::LeaseRevoke | Call::LeaseKeepAlive | Call::LeaseTimeToLive | Call::LeaseLeases => Need::Judged,
         Call::Alarm | Call::Status | Call::Hash | Call::HashKv => Need::Judged,
         Call::UserGet | Call::RoleGet => Need::Judged,
-        // The steps of which they are made.
+        // The store checks each step of these calls.
         Call::Lock | Call::Unlock => Need::Judged,
         Call::Campaign | Call::Proclaim | Call::Leader | Call::Observe | Call::Resign => Need::Judged,
         Call::MemberList => Need::User,
         Call::MemberAdd | Call::MemberRemove | Call::MemberUpdate | Call::MemberPromote => Need::Root,
         Call::MoveLeader | Call::Defragment | Call::Snapshot | Call::Downgrade => Need::Root,
-        // The store judges these too; here, so that nobody else has passwords hashed.
+        // The store checks these too. Checking here keeps other users from making the node hash passwords.
         Call::AuthEnable | Call::AuthDisable => Need::Root,
         Call::UserAdd | Call::UserList | Call::UserDelete | Call::UserChangePassword => Need::Root,
         Call::UserGrantRole | Call::UserRevokeRole => Need::Root,
@@ -52,7 +52,7 @@ fn need(call: Call) -> Need {
 }
 
 impl Etcd {
-    /// Who sends a request, if that is enough for the call.
+    /// Identifies the caller, and checks what the call needs.
     pub(super) fn caller<R>(&self, call: Call, request: &Request<R>) -> impl Future<Output = Result<Caller, Status>> + Send {
         // While auth is off nothing is read, and nothing kept.
         let guarded = need(call) != Need::Nothing && self.store.pulse().auth().is_enabled();

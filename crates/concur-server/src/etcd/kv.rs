@@ -217,10 +217,10 @@ impl Etcd {
 /// What is left of a streamed range.
 struct Chunks {
     etcd: Etcd,
-    /// Each chunk is judged when it is read.
+    /// The store checks the permission for each chunk.
     asker: Asker,
     query: RangeQuery,
-    /// Of the client's limit; 0 is none.
+    /// What remains of the client's limit; 0: no limit.
     left: i64,
     /// Keys in the chunk before.
     keys: i64,
@@ -255,7 +255,7 @@ impl Chunks {
             }
             let deadline = std::time::Instant::now() + self.etcd.limits.request_time_max;
             let caller = Caller { deadline, asker: self.asker.clone() };
-            // The first chunk was behind the barrier, and a revision once read is the same everywhere.
+            // The first chunk waited for the read barrier, and a revision once read is the same everywhere.
             match self.etcd.chunk(&self.query, self.left, self.keys, Level::Eventual, &caller).await {
                 Ok(next) => answer = next,
                 Err(status) => {

@@ -88,7 +88,7 @@ impl Etcd {
         }
     }
 
-    /// Renews what the client asked for so far in one command, then what it asked for meanwhile; no task stands behind the stream.
+    /// Renews what the client asked for so far in one command, then what it asked for meanwhile; the stream has no task of its own.
     async fn do_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAlive>, Status> {
         check_version(request.metadata())?;
         let orphaned = wants_leader(request.metadata()).then(|| {
@@ -103,7 +103,7 @@ impl Etcd {
     async fn renew(self, ids: Vec<LeaseId>, shown: Arc<Credentials>) -> Renewed {
         let mut renewed = self.renew_together(&ids, &shown).await;
         if renewed.1.as_ref().is_some_and(|refusal| ids.len() > 1 && is(refusal, KvError::PermissionDenied)) {
-            // Those asked for before the one that is denied are kept alive all the same.
+            // The leases before the denied one are still renewed.
             renewed = (VecDeque::new(), None);
             for id in &ids {
                 let (answer, refusal) = self.renew_together(std::slice::from_ref(id), &shown).await;
@@ -166,7 +166,7 @@ impl Etcd {
 
 type Answers = VecDeque<pb::LeaseKeepAliveResponse>;
 
-/// The answers, and what ends the stream behind them.
+/// The answers, and the status that ends the stream after them.
 type Renewed = (Answers, Option<Status>);
 
 /// The answers to a stream of keep-alives.
@@ -176,7 +176,7 @@ pub struct KeepAlive {
     /// Ends when the client needs a leader and none has been known for a while.
     orphaned: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     asked: Streaming<pb::LeaseKeepAliveRequest>,
-    /// Nothing more is asked, and whether the client broke off.
+    /// Set once the requests have ended, with the error if the client broke off.
     ended: Option<Option<Status>>,
     renewing: Option<Pin<Box<dyn Future<Output = Renewed> + Send>>>,
     answers: Answers,

@@ -6,8 +6,8 @@
 //! | `concur-level` | `bounded=2s`, `causal`, `monotonic`, `read-your-writes`, … | the level served |
 //! | `concur-token` | the token of an earlier answer | the same with this answer |
 //!
-//! Only calls of the KV service look at them, and a transaction only at its token. The member first waits until what it reads is as fresh, then it reads, and then it says what it had
-//! applied by that time; so a token covers a little more than the answer, and never less.
+//! Only calls of the KV service look at them, and a transaction only at its token. The member first waits until its state meets the level,
+//! then it reads, and then it says what it had applied by that time; so a token covers a little more than the answer, and never less.
 
 use super::errors::token_refused;
 use super::{Caller, Etcd, find_header, refused};
@@ -28,7 +28,7 @@ pub(super) struct Wish {
 }
 
 impl Wish {
-    /// Nothing for the clients that know only etcd.
+    /// Returns `None` if the metadata has neither a level nor a token.
     pub(super) fn of(metadata: &MetadataMap) -> Result<Option<Self>, Status> {
         let (level, token) = (find_header(metadata.as_ref(), LEVEL), find_header(metadata.as_ref(), TOKEN));
         if level.is_none() && token.is_none() {
@@ -52,7 +52,7 @@ fn read<T: std::str::FromStr>(value: &HeaderValue, wrong: &str) -> Result<T, Sta
 }
 
 impl Etcd {
-    /// Waits until what this member has applied is as fresh as a read at this level has to be. What is strong waits by itself.
+    /// Waits until this member has applied enough for a read at this level. A strong read does its own waiting.
     pub(super) async fn wait(&self, wish: &Wish, level: Freshness, caller: &Caller) -> Result<(), Status> {
         if level == Freshness::Strong || (level.uses_token() && wish.token.is_empty()) {
             return Ok(());
@@ -60,7 +60,7 @@ impl Etcd {
         self.tokened(wish.token.clone(), Tokened::Wait { level }, caller).await.map(|_| ())
     }
 
-    /// The answer, with what its client has seen and written by now.
+    /// Adds to the answer a token that covers what the client has read and written so far.
     pub(super) async fn covered<T>(
         &self,
         wish: Wish,

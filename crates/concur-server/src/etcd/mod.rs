@@ -1,15 +1,15 @@
 //! The front end that speaks etcd's v3 API.
 //!
-//! One [`Etcd`] implements every service; each file holds the services of one subject. A request becomes a command or a query
-//! of the store (`convert`), goes through the [`StoreHandle`], and the answer becomes the response, its header filled from the
-//! reply's revision and the term of whoever leads. Refusals have the codes and texts that etcd's clients compare ([`errors`]).
+//! One [`Etcd`] implements every service; each file holds the services of one subject. A request becomes a command or a query of the store
+//! (`convert`), goes through the [`StoreHandle`], and the answer becomes the response, its header filled from the reply's revision and the
+//! leader's term. Refusals have the codes and texts that etcd's clients compare ([`errors`]).
 //!
 //! Reads are linearizable unless the request says serializable. A transaction that writes nothing is served as a read.
 //!
-//! Every call begins with `Etcd::caller`, which says who asks and checks what `guard` says that call needs; without a caller nothing
-//! of the store can be reached. What depends on keys is judged by the store, where the command is executed or the read is answered.
+//! Every call begins with `Etcd::caller`, which identifies the caller and checks what `guard` says that call needs; without a caller
+//! nothing of the store can be reached. The store checks permissions on keys when it applies the command or answers the read.
 //!
-//! A downgrade is judged as etcd judges it, and then refused: there is no older version to go back to.
+//! A downgrade is validated as in etcd, and then refused: there is no older version to go back to.
 
 mod auth;
 mod cluster;
@@ -99,7 +99,7 @@ pub struct Etcd {
     pub(crate) authority: Arc<Authority>,
 }
 
-/// Each snapshot takes a thread, and keeps the engine from using again what it shows.
+/// Each snapshot takes a thread, and keeps the engine from reusing its pages.
 const SNAPSHOTS_MAX: usize = 2;
 
 impl Etcd {
@@ -108,7 +108,7 @@ impl Etcd {
         Self { store, identity, limits, metrics, snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)), authority: Arc::default() }
     }
 
-    /// The same with another way to find out who asks.
+    /// Sets the authority that authenticates callers.
     pub fn guarded_by(self, authority: Arc<Authority>) -> Self {
         Self { authority, ..self }
     }
@@ -174,7 +174,7 @@ impl Etcd {
         Some(ResponseHeader { cluster_id: self.identity.cluster, member_id: self.identity.member, revision: 0, raft_term: term })
     }
 
-    /// When whoever sent a request with this metadata stops waiting. Refuses a wish for a leader that is not there.
+    /// The deadline of a request with this metadata. Refuses a request that requires a leader while none is known.
     fn deadline(&self, metadata: &MetadataMap) -> Result<Instant, Status> {
         check_version(metadata)?;
         if wants_leader(metadata) && self.store.pulse().leader() == 0 {

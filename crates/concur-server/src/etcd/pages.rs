@@ -1,8 +1,8 @@
 //! The pages that a client listener serves over plain HTTP: health, readiness, version, metrics.
 //!
-//! The pages, their checks and their queries are etcd's. `/health` is well where no alarm is armed, a leader is known and a linearizable
-//! read went through. `/livez` says that the process answers from its state; `/readyz` that it can serve. Both list their checks with
-//! `?verbose` and leave out those that `?exclude` names; each check has a page of its own below (`/readyz/linearizable_read`).
+//! The pages, their checks and their queries are etcd's. `/health` succeeds if no alarm is armed, a leader is known and a linearizable read
+//! went through. `/livez` says that the process answers from its state; `/readyz` that it can serve. Both list their checks with `?verbose`
+//! and leave out those that `?exclude` names; each check has a page of its own below (`/readyz/linearizable_read`).
 //!
 //! Not here: the JSON gateway and the console.
 
@@ -135,7 +135,7 @@ async fn unhealthy(etcd: &Etcd, asked: &Asked) -> Option<String> {
     if let Some(name) = armed {
         return Some(format!("ALARM {name}"));
     }
-    // What this node cannot write, whoever leads. To a probe it is what the alarm is that etcd raises for the group.
+    // This node cannot write, whichever member leads. A probe treats that like the alarm that etcd raises for the group.
     if !asked.excludes("NOSPACE")
         && let Ok(node) = etcd.store.status().await
         && let Some(error) = node.errors.into_iter().next()
@@ -159,7 +159,7 @@ fn health_json(health: &str, reason: &str) -> String {
     format!("{{\"health\":\"{health}\",\"reason\":\"{reason}\"}}")
 }
 
-/// That this process answers from its own state.
+/// Checks that this process answers from its own state.
 async fn liveness(etcd: &Etcd) -> Vec<Check> {
     let deadline = Instant::now() + etcd.limits.request_time_max;
     vec![("serializable_read", store_status(etcd, deadline).await.map(drop))]
@@ -194,7 +194,7 @@ async fn readiness(etcd: &Etcd, asked: &Asked) -> Vec<Check> {
 
 /// Waits while the node looks for a leader after its start.
 async fn started(etcd: &Etcd, deadline: Instant) {
-    // Without one it is judged as it is.
+    // After the timeout the checks run without a leader.
     let _ = tokio::time::timeout_at(deadline.into(), etcd.store.pulse().served()).await;
 }
 

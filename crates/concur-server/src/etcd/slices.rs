@@ -24,13 +24,13 @@ use tonic::Status;
 
 use super::convert::key_value;
 
-/// From so many bytes of keys and values on, an answer is large.
+/// An answer is large from this many bytes of keys and values.
 const LARGE_BYTES: usize = 64 << 10;
 /// About how many bytes a slice has; and how many of a value go into one, which in base64 are as many letters.
 const SLICE_BYTES: usize = 64 << 10;
 const VALUE_BYTES: usize = 48 << 10;
 
-/// A large answer. It travels in the extensions of a response that is empty otherwise, until whoever writes that knows in which form.
+/// A large answer. It travels in the extensions of a response that is empty otherwise, until the front end encodes it as gRPC or JSON.
 #[derive(Debug, Clone)]
 pub(crate) struct Large {
     header: Option<ResponseHeader>,
@@ -78,7 +78,7 @@ impl Large {
         Ok(tonic::body::Body::new(Slices::new::<Json>(begin.into(), self.range, end.into(), None)))
     }
 
-    /// What stands before the keys, and what behind them.
+    /// The fields before the keys, and those after them.
     fn ends(&self) -> (RangeResponse, RangeResponse) {
         let head = RangeResponse { header: self.header, ..RangeResponse::default() };
         let count = i64::try_from(self.range.answer.count).unwrap_or(i64::MAX);
@@ -88,11 +88,11 @@ impl Large {
 
 /// How keys and values are written.
 trait Form {
-    /// What stands before a value.
+    /// Writes the bytes before a value.
     fn before(kv: &KeyValue, is_first: bool, out: &mut Vec<u8>);
     /// A part of the value; all but the last have [`VALUE_BYTES`].
     fn value(part: &[u8], out: &mut Vec<u8>);
-    /// What stands behind it.
+    /// Writes the bytes after a value.
     fn after(kv: &KeyValue, out: &mut Vec<u8>);
 }
 
@@ -167,7 +167,7 @@ struct Slices {
     stored: VecDeque<(usize, StoredValue)>,
     end: Option<Vec<u8>>,
     trailers: Option<HeaderMap>,
-    /// Whether others have their turn before the next slice.
+    /// Whether to yield to other tasks before the next slice.
     rests: bool,
     write: fn(&mut Self),
 }

@@ -1,4 +1,4 @@
-//! A node's listeners, and what they let the outside make them hold.
+//! A node's listeners and their limits.
 //!
 //! An address is `host:port`, or `unix:` and the path of a socket, with `https://` before it for one with TLS. As in etcd `0.0.0.0` is every address of
 //! this machine, those of IPv6 too.
@@ -26,9 +26,9 @@ use tower_service::Service;
 
 /// Connections that may wait to be accepted; the kernel allows fewer if it is told to.
 const BACKLOG: i32 = 4096;
-/// After how long, and how often, a silent peer's machine is asked whether it is there.
+/// The idle time before TCP keepalive probes, and their interval.
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// Open files that clients' connections leave to the log, the engine, the other members and those who look what is wrong.
+/// Open files that clients' connections leave to the log, the engine, the other members and diagnostics.
 const FILES_RESERVED: u64 = 512;
 
 /// What the address of a Unix socket begins with.
@@ -119,7 +119,7 @@ impl Listeners {
 
 fn bind_port(address: &str) -> std::io::Result<TcpListener> {
     let mut places: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    // A name such as localhost is listened on where most look for it.
+    // Prefer IPv4 for a name such as localhost: most clients look there.
     places.sort_by_key(SocketAddr::is_ipv6);
     let everywhere = places.first().filter(|place| place.is_ipv4() && place.ip().is_unspecified());
     // Where there is no IPv6, or somebody else has the port there, IPv4 alone is left.
@@ -155,7 +155,7 @@ fn bind_unix(path: &Path) -> std::io::Result<Bound> {
     Ok(Bound::Unix(listener, SocketFile(path.to_owned())))
 }
 
-/// Connections that come to a socket have what it has.
+/// Sets the listener's options, which accepted connections inherit.
 fn prepare(socket: &TcpListener) -> rustix::io::Result<()> {
     rustix::net::listen(socket, BACKLOG)?;
     sockopt::set_socket_keepalive(socket, true)?;

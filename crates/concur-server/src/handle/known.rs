@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use concur_kv::{Auth, AuthRevision};
 
-/// How long a simple token lives after it was last shown, unless something else is said.
+/// How long a simple token lives after its last use, by default.
 pub const TOKEN_TTL: Duration = Duration::from_secs(300);
 
-/// Simple tokens that a node remembers; beyond it the one that was not shown for the longest goes.
+/// The most simple tokens that a node remembers. Beyond that it evicts the least recently used.
 const TOKENS_MAX: usize = 100_000;
 
-/// Whether auth is on, the revision, and whose the simple tokens are, as far as this node has executed.
+/// Whether auth is on, the revision, and the owners of simple tokens, as far as this node has applied.
 #[derive(Debug)]
 pub struct Known {
     enabled: AtomicBool,
@@ -27,7 +27,7 @@ pub struct Known {
 #[derive(Debug, Default)]
 struct Tokens {
     by_digest: HashMap<[u8; 32], Token>,
-    /// How many of the assigned ones were taken over.
+    /// How many of the store's assigned tokens were copied here.
     taken: u64,
 }
 
@@ -45,7 +45,7 @@ impl Default for Known {
 }
 
 impl Known {
-    /// Nothing is known; a simple token lives for `ttl` after it was last shown.
+    /// Starts empty. A simple token lives for `ttl` after its last use.
     pub fn new(ttl: Duration) -> Self {
         let (enabled, revision, seen) = (AtomicBool::new(false), AtomicU64::new(1), AtomicU64::new(0));
         Self { enabled, revision, seen, ttl, tokens: Mutex::default() }
@@ -61,7 +61,7 @@ impl Known {
         AuthRevision(self.revision.load(Ordering::Relaxed))
     }
 
-    /// Driver: looks at the users after each step, and when it begins.
+    /// Catches up with the store's users. The driver calls it at the start and after each step.
     pub fn observe(&self, auth: &Auth) {
         let changes = auth.changes() + 1;
         if self.seen.load(Ordering::Relaxed) == changes {
@@ -87,7 +87,7 @@ impl Known {
         self.seen.store(changes, Ordering::Relaxed);
     }
 
-    /// Whose a token is, if it is known and was shown lately. It lives on from here.
+    /// Returns the user of a known, unexpired token, and renews the token.
     pub(crate) fn user_of(&self, digest: &[u8; 32]) -> Option<String> {
         let mut tokens = self.tokens();
         let token = tokens.by_digest.get_mut(digest)?;

@@ -1,4 +1,4 @@
-//! What every request may look at without asking the node: who leads, and whether requests are served at all.
+//! State that every request may read without asking the node: who leads, and whether requests are served at all.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::Known;
 
-/// What every request may look at without asking: kept current by the driver.
+/// State that every request may read without asking the node. The driver keeps it current.
 #[derive(Debug, Default)]
 pub struct Pulse {
     leader: AtomicU64,
@@ -17,7 +17,7 @@ pub struct Pulse {
     removed: AtomicBool,
     /// Whether clients wait, as the node has just started.
     holds_clients: watch::Sender<bool>,
-    /// Whether no leader has been known for so long that whoever needs one is told.
+    /// Whether no leader has been known for so long that streams which need one end.
     orphaned: watch::Sender<bool>,
     /// Whether commands that take space are refused.
     full: AtomicBool,
@@ -25,7 +25,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// That of a node which has just started.
+    /// The state of a node that has just started.
     pub(super) fn new(token_ttl: Duration) -> Self {
         Self { auth: Known::new(token_ttl), ..Self::default() }
     }
@@ -35,7 +35,7 @@ impl Pulse {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Driver: whether that is so.
+    /// The driver sets whether the disk is full.
     pub fn set_full(&self, full: bool) {
         self.full.store(full, Ordering::Relaxed);
     }
@@ -60,7 +60,7 @@ impl Pulse {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// Driver: who leads (0: nobody is known to), in which term. A term never falls.
+    /// The driver sets the leader (0: none known) and its term. A term never falls.
     pub fn set_leader(&self, leader: u64, term: u64) {
         let before = self.leader.swap(leader, Ordering::Relaxed);
         if leader != 0 && leader != before {
@@ -75,7 +75,7 @@ impl Pulse {
         self.removed.load(Ordering::Relaxed)
     }
 
-    /// Driver: whether it is.
+    /// The driver sets whether the node was removed.
     pub fn set_removed(&self, removed: bool) {
         self.removed.store(removed, Ordering::Relaxed);
     }
@@ -87,16 +87,16 @@ impl Pulse {
 
     /// Waits until clients are served.
     pub async fn served(&self) {
-        // The sender is in here.
+        // This cannot fail: `self` owns the sender.
         let _ = self.holds_clients.subscribe().wait_for(|holds| !holds).await;
     }
 
-    /// Driver: clients wait until [`Pulse::serve_clients`].
+    /// The driver makes clients wait until [`Pulse::serve_clients`].
     pub fn hold_clients(&self) {
         self.holds_clients.send_replace(true);
     }
 
-    /// Driver: clients are served.
+    /// The driver releases the waiting clients.
     pub fn serve_clients(&self) {
         self.holds_clients.send_if_modified(std::mem::take);
     }
@@ -106,12 +106,12 @@ impl Pulse {
         *self.orphaned.borrow()
     }
 
-    /// Waits until no leader has been known for so long.
+    /// Waits until streams that need a leader must end.
     pub async fn orphaned(&self) {
         let _ = self.orphaned.subscribe().wait_for(|orphaned| *orphaned).await;
     }
 
-    /// Driver: whether that is so.
+    /// The driver sets whether a leader has been missing for too long.
     pub fn set_orphaned(&self, orphaned: bool) {
         self.orphaned.send_if_modified(|known| std::mem::replace(known, orphaned) != orphaned);
     }
@@ -121,7 +121,7 @@ impl Pulse {
         &self.auth
     }
 
-    /// Driver: the node stops.
+    /// The driver announces that the node stops.
     pub fn set_stopping(&self) {
         self.stopping.store(true, Ordering::Relaxed);
         self.serve_clients();

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use concur_core::{SessionId, StateMachine};
 use std::time::Duration;
 
-/// A session of one group, which every member knows: a command that nobody knows the end of ([`Refused::Unknown`]) is sent
+/// A session of one group, which every member knows: a command whose outcome is unknown ([`Refused::Unknown`]) is sent
 /// [again](Session::again), to the same member or another, and is applied once.
 ///
-/// A session that sends nothing for ten minutes is forgotten ([`Refused::NoSession`]).
+/// A session that sends nothing for ten minutes expires ([`Refused::NoSession`]).
 #[derive(Debug)]
 pub struct Session {
     id: SessionId,

@@ -1,7 +1,7 @@
 //! The request handle of a key-value store: what front ends hold.
 //!
-//! It is the [`Handle`] that every group has, and beside it what only a store has: watches, what every request may look at without asking
-//! ([`Pulse`]), and refusals that tell apart what clients of a store tell apart.
+//! It adds to the [`Handle`] of every group what only a store has: watches, state that requests read without asking the node ([`Pulse`]),
+//! and the kinds of refusal that a store's clients distinguish.
 //!
 //! Everything waiting is bounded: the queue of requests, that of watches, and commands under way by [`StoreLimits::in_flight_bytes_max`].
 //! Beyond any, a request is refused at once with [`Refusal::Busy`].
@@ -24,16 +24,16 @@ use crate::watch::WatchRequest;
 /// Requests of watches that may wait.
 const WATCH_REQUESTS_MAX: usize = 16 << 10;
 
-/// Why a request was not executed, or not surely.
+/// Why a request failed, or why its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// A queue is full; nothing was done.
     #[error("too many requests wait; ask again later")]
     Busy,
-    /// The deadline passed. A command may be executed yet.
+    /// The deadline passed. A command may be applied yet.
     #[error("the deadline passed before the request was decided")]
     TimedOut,
-    /// The deadline passed while no leader was known. A command may be executed yet.
+    /// The deadline passed while no leader was known. A command may be applied yet.
     #[error("no leader is known")]
     NoLeader,
     /// The disk is full; nothing was done. Deleting and compacting go on.
@@ -52,7 +52,7 @@ pub enum Refusal {
 pub struct StoreLimits {
     /// Bytes of commands that were sent and not answered.
     pub in_flight_bytes_max: usize,
-    /// How long a simple token lives after it was last shown.
+    /// How long a simple token lives after its last use.
     pub token_ttl: Duration,
 }
 
@@ -107,7 +107,7 @@ pub struct Status {
     pub term: u64,
     /// How many commands or batches are decided; etcd's raft index.
     pub decided: u64,
-    /// How many are executed; etcd's applied index.
+    /// How many are applied; etcd's applied index.
     pub executed: u64,
     /// Proposals that wait for their decision.
     pub pending: u64,
@@ -158,11 +158,11 @@ pub struct StoreHandle {
     in_flight_bytes_max: usize,
 }
 
-/// What is asked of a store's watches.
+/// The queue of requests to a store's watches.
 pub type WatchRequests = mpsc::Receiver<WatchRequest>;
 
 impl StoreHandle {
-    /// The handle of a store's group, with what the node has to keep current and to take requests from.
+    /// Returns the store's handle, the state that the node keeps current, and the queue of watch requests.
     pub fn new(group: Handle<Kv>, limits: StoreLimits) -> (Self, Arc<Pulse>, WatchRequests) {
         let (watches, receiver) = mpsc::channel(WATCH_REQUESTS_MAX);
         let pulse = Arc::new(Pulse::new(limits.token_ttl));
@@ -170,12 +170,12 @@ impl StoreHandle {
         (Self { group, watches, pulse: pulse.clone(), in_flight_bytes: Arc::default(), in_flight_bytes_max }, pulse, receiver)
     }
 
-    /// What is known without asking.
+    /// The state that can be read without asking the node.
     pub fn pulse(&self) -> &Arc<Pulse> {
         &self.pulse
     }
 
-    /// Executes a command and waits for its reply.
+    /// Proposes a command and waits for its reply.
     pub async fn execute(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Refusal> {
         let _load = self.admit(command.len())?;
         match self.group.execute_by(None, command.clone(), deadline).await {
@@ -184,7 +184,7 @@ impl StoreHandle {
         }
     }
 
-    /// Computes something from the state, as fresh as `level` asks for.
+    /// Computes something from the state, at the consistency `level`.
     pub async fn read<T, F>(&self, level: impl Into<Consistency>, footprint: Footprint, deadline: Instant, ask: F) -> Result<T, Refusal>
     where
         T: Send + 'static,
@@ -194,7 +194,7 @@ impl StoreHandle {
         looked.map(|(answer, _)| answer).map_err(|refused| self.refusal(refused))
     }
 
-    /// Asks with what the client has seen and written; see [`Handle::with_token`].
+    /// Sends a request with the client's read token; see [`Handle::with_token`].
     pub(crate) async fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> TokenAnswer {
         self.group.with_token(token, what, timeout).await
     }
@@ -217,7 +217,7 @@ impl StoreHandle {
         self.group.status().await.map(Status::from).map_err(|refused| self.refusal(refused))
     }
 
-    /// Changes who is in; the reply is an encoded [`concur_peers::Outcome`].
+    /// Changes the membership; the reply is an encoded [`concur_peers::Outcome`].
     pub async fn change(&self, change: Change, deadline: Instant) -> Result<Bytes, Refusal> {
         self.answer(self.group.change_by(change, deadline).await)
     }
@@ -231,7 +231,7 @@ impl StoreHandle {
         })
     }
 
-    /// The state where it is kept: with everything that was acknowledged by now, if the others can be asked before the deadline.
+    /// The state in the engine. It includes every write acknowledged so far, if the other members answer before the deadline.
     pub async fn kept(&self, deadline: Instant) -> Result<Kept, Refusal> {
         self.group.kept_by(deadline).await.map_err(|refused| self.refusal(refused))
     }

@@ -1,4 +1,4 @@
-//! Requests that come after what their client has seen and written, wherever that was.
+//! Requests with a read token, which orders them after what their client has read and written at any member.
 
 use super::{Answer, Ask, Handle, InSession, Refused, Reply};
 use bytes::Bytes;
@@ -26,22 +26,22 @@ pub struct ReadOptions {
 pub enum Tokened {
     /// Answer a query in the state machine's encoding.
     Read {
-        /// How fresh.
+        /// The read's consistency level.
         level: Freshness,
         /// The query.
         body: Bytes,
     },
-    /// Answer nothing, but only once a read at this level could be answered. What is read here afterwards is as fresh.
+    /// Wait until a read at this level could be served, and return no data. Later reads on this member meet that level too.
     Wait {
-        /// How fresh.
+        /// The consistency level to wait for.
         level: Freshness,
     },
-    /// Answer nothing, at once: what was read here before is covered by the token that comes back.
+    /// Return at once, with no data and a token that covers all earlier reads on this member.
     Covered {
         /// Whether the client wrote.
         wrote: bool,
     },
-    /// Execute a command.
+    /// Apply a command.
     Write {
         /// Its place in a session, if it has one.
         session: Option<InSession>,
@@ -53,10 +53,10 @@ pub enum Tokened {
 /// Why a request with a token was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
-    /// As a request without one.
+    /// For a reason that also applies to requests without a token.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// What the token names may be gone.
+    /// The token is from another history, so the writes that it covers may be gone.
     #[error(transparent)]
     OtherHistory(#[from] OtherHistory),
     /// Some member runs an earlier release.
@@ -68,7 +68,7 @@ pub enum TokenRefused {
 pub type TokenAnswer = Result<(Reply, ReadToken), TokenRefused>;
 
 impl<M: StateMachine> Handle<M> {
-    /// Asks with what the client has seen and written. The token that comes back covers this answer too.
+    /// Sends a request with the client's read token. The token that comes back covers this answer too.
     pub async fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> TokenAnswer {
         let deadline = Instant::now() + timeout;
         self.ask(|reply| Ask::Token { token, what, deadline, reply }).await?
@@ -100,7 +100,7 @@ impl<M: StateMachine> Handle<M> {
     }
 }
 
-/// Who waits for an answer with a token.
+/// A caller that waits for an answer with a token.
 pub(crate) struct TokenWaiter {
     pub(crate) token: ReadToken,
     pub(crate) wrote: bool,

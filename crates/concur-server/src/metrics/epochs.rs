@@ -2,7 +2,7 @@
 
 use crate::handle::store::Status;
 
-/// What earlier epochs decided and applied, as far as somebody looked, and the last look at the present one.
+/// The decided and applied counts of earlier epochs, as last sampled, and the latest sample of the present epoch.
 #[derive(Debug, Default)]
 pub(super) struct Epochs {
     before: (u64, u64),

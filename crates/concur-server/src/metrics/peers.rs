@@ -1,4 +1,4 @@
-//! What is counted of the streams between members, under etcd's names and labels.
+//! Metrics of the streams between members, under etcd's names and labels.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -31,7 +31,7 @@ pub struct PeerMetrics {
     received: Family<Sender, Counter>,
 }
 
-/// What is counted of the stream to one member.
+/// Metrics of the stream to one member.
 #[derive(Debug, Clone)]
 pub struct ToPeer {
     /// How long a message takes there and back, in seconds.
@@ -57,7 +57,7 @@ impl PeerMetrics {
         registry.register("etcd_network_peer_received_bytes", "Bytes received from peers", self.received.clone());
     }
 
-    /// What is counted of the stream to a member.
+    /// The metrics of the stream to a member.
     pub fn to(&self, node: u64) -> ToPeer {
         let to = Receiver { To: format!("{node:x}") };
         let (round_trips, sent) = (self.round_trips.get_or_create_owned(&to), self.sent.get_or_create_owned(&to));

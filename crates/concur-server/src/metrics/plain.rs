@@ -1,4 +1,4 @@
-//! The page in Prometheus' own text format, for whoever does not ask for OpenMetrics.
+//! The page in Prometheus' own text format, for scrapers that do not ask for OpenMetrics.
 //!
 //! The two differ in how they describe a metric: here the description of a counter has the name that its samples have, `_total` included; a metric that only
 //! says something by its labels is a gauge; and units and the mark of the end are not there.

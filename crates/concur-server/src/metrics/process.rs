@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 /// Ticks of a second in `/proc`, on every platform that Linux runs on.
 const TICKS: f64 = 100.0;
 
-/// What is read when the page is asked for.
+/// The gauges that are read at each scrape.
 #[derive(Debug, Default)]
 pub(super) struct Process {
     resident: Gauge<u64, AtomicU64>,
@@ -52,7 +52,7 @@ impl Process {
     }
 }
 
-/// What stands behind a name on its line.
+/// The text after a name on its line.
 fn after<'t>(text: &'t str, name: &str) -> Option<&'t str> {
     text.lines().find_map(|line| line.strip_prefix(name))
 }

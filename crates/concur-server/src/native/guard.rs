@@ -1,7 +1,7 @@
-//! Who asks, for the native API.
+//! Authentication and permissions for the native API.
 //!
-//! A store, which keeps users, guards its calls once auth is on there; any other lets everybody in.
-//! What comes from outside never claims an account of its own: it is put on the one that its token names.
+//! A store checks its calls once auth is on there; other state machines admit everybody. A request cannot claim an account itself: it runs
+//! as the user that its token names.
 
 use std::time::Instant;
 
@@ -15,22 +15,22 @@ use crate::etcd::{kv_error, reads_all, refused};
 use crate::handle::Level;
 use crate::handle::store::StoreHandle;
 
-/// Who may.
+/// Who may make a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Who {
     /// Any user.
     User,
-    /// Who has the role `root`.
+    /// A user with the role `root`.
     Root,
 }
 
-/// What a request shows.
+/// A request's credentials.
 pub(super) fn shown<R>(request: &Request<R>) -> Credentials {
     Credentials::of(request.metadata(), request.extensions())
 }
 
 impl Native {
-    /// Who asks something of a namespace.
+    /// Identifies the caller in a namespace.
     pub(super) async fn asker(&self, namespace: &str, shown: &Credentials) -> Result<Asker, Status> {
         match self.guarded(namespace).await {
             Some(store) => self.shared.authority.asker(store, shown, self.guard_deadline()).await,
@@ -38,10 +38,10 @@ impl Native {
         }
     }
 
-    /// Refuses whoever may not do what the store itself does not judge.
+    /// Checks the permission for a call that the store does not check itself.
     pub(super) async fn permit(&self, namespace: &str, shown: &Credentials, who: Who) -> Result<(), Status> {
         let guarded = match who {
-            // A node says how it is also while it starts.
+            // A node reports its status even while it starts.
             Who::User => self.shared.stores.get(namespace).filter(|store| store.pulse().auth().is_enabled()),
             Who::Root => self.guarded(namespace).await,
         };
@@ -50,7 +50,7 @@ impl Native {
         judged(store, asker, who, self.guard_deadline()).await
     }
 
-    /// A command from outside on the account of whoever sent it.
+    /// Attaches the caller's account to a client's command.
     pub(super) async fn command(&self, namespace: &str, shown: &Credentials, command: Bytes) -> Result<Bytes, Status> {
         if !self.shared.stores.contains_key(namespace) {
             return Ok(command);
@@ -58,7 +58,7 @@ impl Native {
         concur_kv::command_as(&self.asker(namespace, shown).await?, &command).ok_or_else(claims_an_account)
     }
 
-    /// A query from outside on the account of whoever sent it.
+    /// Attaches the caller's account to a client's query.
     pub(super) async fn query(&self, namespace: &str, shown: &Credentials, query: Bytes) -> Result<Bytes, Status> {
         if !self.shared.stores.contains_key(namespace) {
             return Ok(query);
@@ -66,7 +66,7 @@ impl Native {
         concur_kv::query_as(&self.asker(namespace, shown).await?, &query).ok_or_else(claims_an_account)
     }
 
-    /// The store of a namespace in which auth is on. A node that has just started may not have applied that it is.
+    /// The store of a namespace in which auth is on. A node that has just started may not have applied the command that turned auth on.
     async fn guarded(&self, namespace: &str) -> Option<&StoreHandle> {
         let store = self.shared.stores.get(namespace)?;
         let _ = tokio::time::timeout(self.shared.request_time_max, store.pulse().served()).await;

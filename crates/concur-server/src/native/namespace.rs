@@ -58,7 +58,7 @@ impl<M: StateMachine> Namespace for Handle<M> {
 
     fn change(&self, change: Change, timeout: Duration) -> Soon<Answer> {
         let handle = self.clone();
-        // Enough of the next voters may be there in a moment. That another change is under way is for the caller to know.
+        // Retry without a quorum, which may be back in a moment. If another change is under way, tell the caller.
         let passes = |why: &ChangeError| matches!(why, ChangeError::NoQuorum { .. });
         Box::pin(async move { handle.change_patiently(change, timeout, passes).await })
     }

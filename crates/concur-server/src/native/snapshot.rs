@@ -1,4 +1,4 @@
-//! A state as the bytes of a snapshot file, read where it is kept and sent a part at a time.
+//! A state as the bytes of a snapshot file, read from the engine and sent a part at a time.
 
 use crate::handle::Kept;
 use crate::parts::{self, Failed};
@@ -10,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Who sends it, and of what.
+/// The snapshot's origin.
 pub(super) struct From {
     pub(super) cluster: u64,
     pub(super) node: u64,

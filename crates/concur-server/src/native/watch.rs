@@ -37,7 +37,7 @@ struct Watching {
     native: Native,
     shown: Credentials,
     replies: Replies,
-    /// Ended, they end the watches.
+    /// Aborting these tasks ends the watches.
     tasks: JoinSet<()>,
     watches: BTreeMap<u64, AbortHandle>,
 }
@@ -48,7 +48,7 @@ impl Watching {
             tokio::select! {
                 request = requests.message() => match request {
                     Ok(Some(request)) => self.ask(request).await,
-                    // It asks for no more, and its watches go on.
+                    // The client sends no more requests, but its watches go on.
                     Ok(None) => break,
                     Err(_) => return,
                 },
@@ -108,7 +108,7 @@ impl Watching {
 enum End {
     /// For this reason.
     For(String),
-    /// Here; another node may serve it.
+    /// It ended on this node; another node may serve it.
     Elsewhere(String),
 }
 
@@ -120,7 +120,7 @@ fn ended(id: u64, why: End) -> pb::WatchReply {
     pb::WatchReply { id, ended: reason, elsewhere, ..Default::default() }
 }
 
-/// Turns what a watch tells into replies until either side ends.
+/// Turns a watch's events into replies until either side ends.
 async fn forward(id: u64, mut events: Events, replies: Replies) {
     while let Some(told) = events.next().await {
         let reply = match told {

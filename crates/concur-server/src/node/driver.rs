@@ -1,16 +1,16 @@
-//! The driver: takes what comes from clients, peers, timers and the disk to the replicas, and does what they ask.
+//! The driver: passes events from clients, peers, timers and the disk to the replicas, and performs their effects.
 //!
-//! One loop on the node's one thread. It waits until something came, lets every task that is ready add to it, and takes all of
-//! it through the replicas in one step each. Messages leave first; then every group's records go to the log in one frame and one
-//! sync, while the messages travel; then the replicas hear that they are durable, which lets go of votes, acknowledgements and
-//! replies. There is no timer for batching: what comes during a sync is the next batch.
+//! One loop on the node's one thread. It waits for an event, lets every ready task add more, and steps each replica once with all of them.
+//! Messages leave first; then every group's records go to the log in one frame and one sync, while the messages travel; then the replicas
+//! learn that the records are durable, which releases votes, acknowledgements and replies. There is no timer for batching: what comes
+//! during a sync is the next batch.
 //!
-//! State goes to the engine behind all that (`behind`). Once the engine holds more than at the last checkpoint and the log has
-//! grown by enough, a group's records are replaced by a checkpoint, so that the log before it is given up.
+//! State goes to the engine in the background (`behind`). Once the engine holds more than at the last checkpoint and the log has grown by
+//! enough, the driver replaces a group's records by a checkpoint, so that the log before it can be truncated.
 //!
-//! A log that fails stops the node at once: after a failed sync nobody knows what the disk has. When the disk is full, commands
-//! that take space are refused, the space put aside is given up, and reads and deletions go on. An engine that failed for want of
-//! room is written anew when there is some (`room`); until then the log keeps what it lacks. Any other failure of it stays.
+//! A failure of the log stops the node at once: after a failed sync the disk's contents are unknown. When the disk is full, the node
+//! refuses commands that take space, releases its reserve, and still serves reads and deletions. An engine that ran out of space writes a
+//! new file when there is room (`room`); until then the log keeps what it lacks. Any other failure of the engine lasts until a restart.
 
 mod behind;
 mod clock;
@@ -48,13 +48,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use views::{Read, Views};
 
-/// How often the desks look at the time, and the engine gets what gathered.
+/// How often the background tasks tick and the engine gets the gathered changes.
 const TICK: Duration = Duration::from_millis(100);
-/// How often, by and large, the engine is made durable, the log attested, and the disk's space looked at.
+/// How often, on average, the driver syncs the engine, attests the log and checks the free space.
 const SYNC: Duration = Duration::from_secs(2);
-/// Rounds of steps in one turn; clients and peers are looked at again after so many.
+/// The most rounds of steps in one turn; then the driver polls clients and peers again.
 const STEPS_MAX: usize = 64;
-/// A group that needs what is so many checkpoints old is checkpointed though it is quiet.
+/// A quiet group gets a checkpoint once it holds back this many checkpoint intervals of the log.
 const QUIET_CHECKPOINTS: u64 = 4;
 
 impl<M: StateMachine> Driver<M> {
@@ -96,7 +96,7 @@ impl<M: StateMachine> Driver<M> {
         self.leave(drained).await
     }
 
-    /// Waits until something came, then lets everything that is ready come too. Answers whether the node is to stop.
+    /// Waits for an event, then collects all others that are ready. Returns whether the node is to stop.
     async fn wait(&mut self, mut stop: Option<&mut watch::Receiver<bool>>) -> bool {
         let wake = self.wake_at();
         if wake < self.timer.deadline().into_std() || self.timer.is_elapsed() || wake > self.timer.deadline().into_std() + TICK {
@@ -220,7 +220,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Everything that came goes through the replicas, until nothing is left to do.
+    /// Steps the replicas with all received events, until nothing is left to do.
     async fn turn(&mut self) -> Result<(), NodeError> {
         self.deliver();
         let clock = self.parts.clock;
@@ -287,7 +287,7 @@ impl<M: StateMachine> Driver<M> {
         self.reconfigure()
     }
 
-    /// Has read what the replicas want of the engine's state.
+    /// Starts the reads of engine views that the replicas asked for.
     fn read_views(&mut self) {
         for group in &mut self.parts.groups {
             for ask in group.out.views.drain(..) {
@@ -327,7 +327,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    /// Hands what was executed to the engine.
+    /// Hands the applied changes to the engine.
     fn store(&mut self) -> Result<(), NodeError> {
         for i in 0..self.parts.groups.len() {
             let group = &mut self.parts.groups[i];
@@ -357,15 +357,15 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Begins to replace the records of a group that logged much since its last checkpoint, or that holds old segments back. The log writes it with
-    /// what comes.
+    /// Begins to replace the records of a group that logged much since its last checkpoint, or that holds old segments back. The log writes
+    /// the checkpoint along with new records.
     fn checkpoint(&mut self) {
         let parts = &mut self.parts;
         if let Some((id, bytes)) = parts.log.take_checkpointed()
             && let Some(group) = parts.groups.iter_mut().find(|group| group.local.id == id)
         {
             tracing::debug!(group = group.local.name, bytes, "checkpoint of the log");
-            // What stays in a checkpoint is written again with each, so a large one comes less often.
+            // Each checkpoint rewrites the retained records, so large checkpoints come less often.
             group.checkpoint_at = parts.checkpoint_bytes.max(2 * bytes);
         }
         if parts.log.is_checkpointing() {
@@ -386,7 +386,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// What is done because time passed.
+    /// Runs the periodic work that is due.
     async fn look_at_the_time(&mut self) -> Result<(), NodeError> {
         let now = Instant::now();
         if now >= self.tick_at {
@@ -423,7 +423,7 @@ impl<M: StateMachine> Driver<M> {
         self.look_for_room(now)
     }
 
-    /// Tells peers how far the log is durable, and hears whether they refuse this disk. Who is refused is not ready.
+    /// Tells peers how far the log is durable, and checks whether they refuse this disk. A refused node is not ready.
     fn look_at_the_standing(&mut self) {
         self.parts.peers.tell(self.parts.log.synced().0);
         self.refused = self.parts.peers.refusal();
@@ -459,14 +459,14 @@ impl<M: StateMachine> Driver<M> {
                 break;
             }
             if settled {
-                self.close_desks();
+                self.close_tasks();
             }
             tokio::select! {
                 () = &mut drained, if !is_drained && settled => is_drained = true,
                 _ = self.wait(None) => {}
             }
         }
-        self.close_desks();
+        self.close_tasks();
         self.store_owed(None);
         if let Err(error) = self.parts.behind.sync() {
             self.engine_gone(&error);
@@ -477,7 +477,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    fn close_desks(&mut self) {
+    fn close_tasks(&mut self) {
         for tasks in self.parts.groups.iter_mut().filter_map(|g| g.tasks.as_mut()) {
             tasks.close();
         }

@@ -49,7 +49,7 @@ impl<M: StateMachine> Node<M> {
             salt: random(),
             level: FEATURE_LEVEL,
         };
-        // That this disk joined is known before it is anybody's: as a founder's it would vote.
+        // Record the join before the disk gets its identity: otherwise it could pass for a founder's disk and vote.
         let first = |root: &std::path::Path| place.joined.as_ref().map_or(Ok(()), |joined| joined.write(root));
         let mut dir = DataDir::open_after(&options.data_dir, &owner, first)?;
         files::check_joined(&mut dir, place.joined.is_some())?;
@@ -84,7 +84,7 @@ impl<M: StateMachine> Node<M> {
         let (mut opening, mut images, mut moved) = (Vec::new(), BTreeMap::new(), false);
         for mut membership in options.memberships(&place)? {
             if place.joined.is_none() {
-                // What a program founded that knew no levels goes on without, until its members raise it.
+                // A group founded by a release without feature levels keeps its level until its members raise it.
                 membership.configuration.level = dir.identity().level;
             }
             let stored = engine.image(membership.group.id, options.value_cache_bytes)?;
@@ -101,11 +101,11 @@ impl<M: StateMachine> Node<M> {
             };
             if let Some(known) = known.filter(|known| known.epoch.0 > 0 || founded_otherwise(known)) {
                 if known.is_founding(&membership.configuration) {
-                    // Where members are reached is the description's to say, as long as only the feature level was raised.
+                    // The description supplies the members' addresses as long as no reconfiguration did more than raise the feature level.
                     membership.configuration = known.reached_as(&membership.configuration);
                 } else {
                     moved = true;
-                    // What is described may list others than those who are in, and number them otherwise.
+                    // The description may differ from the stored membership, and number the members differently.
                     membership.me = known.named(&place.name).map_or_else(|| known.number_of_a_stranger(), |member| member.id);
                     if known.epoch.0 == 0 {
                         membership.group.quorums = known.quorums(&membership.group.strategy);
@@ -116,7 +116,7 @@ impl<M: StateMachine> Node<M> {
             let records = recovered.groups.remove(&membership.group.id).unwrap_or_default();
             opening.push((membership, (Recovered { records, image }, stored)));
         }
-        // Before any group is opened: what another system wrote reads as damage.
+        // Check before opening any group: another system's data would look like corruption.
         if place.joined.is_none() {
             files::check_system(&mut dir, &options, moved)?;
         }
@@ -179,7 +179,7 @@ impl Node<Kv> {
     }
 }
 
-/// What is made beside each group before its replica starts: the group, its state machine, and what all background tasks need.
+/// Makes a group's background tasks before its replica starts, from the group, its state machine and what all such tasks need.
 type Furnish<'f, M> = &'f mut dyn FnMut(&GroupOptions, &M, &Basics, &Handle<M>) -> Option<Box<dyn GroupTasks<M>>>;
 
 /// What all background tasks need.
@@ -187,7 +187,7 @@ struct Basics {
     identity: Identity,
     last_alive_ms: u64,
     state_file: PathBuf,
-    /// What this node was started as, if the member list has another name for it.
+    /// The name this node was started with, if the member list has another name for it.
     started_as: String,
 }
 
@@ -211,7 +211,7 @@ fn open_group<M: StateMachine>(
     let started = engine::unless_state_lost(start)?;
     let replica = started.map_err(|error| NodeError::Corrupt { group: group.name.clone(), error })?;
     if begins {
-        // Who is in is kept from the beginning: without it nobody could go on from this node alone.
+        // Store the membership from the start: recovery from this node alone needs it.
         out.bulk.get_or_insert_with(|| whole(&replica));
     }
     let (handle, asks) = Handle::new(options.pending_commands_max);
@@ -238,7 +238,7 @@ fn store_tasks(
     watches: WatchRequests,
     counts: Arc<Counts>,
 ) -> StoreTasks {
-    // Before the first request comes: one that finds auth off is let in.
+    // This must precede the first request, which would otherwise find auth off and be admitted.
     pulse.auth().observe(kv.auth());
     // Streams that need a leader end after three election timeouts without one, as in etcd.
     let leaderless_time_max = options.election * 3;

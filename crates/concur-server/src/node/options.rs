@@ -1,4 +1,4 @@
-//! Everything that a node must know, and what follows from it for its groups.
+//! A node's options, and the settings of its groups that follow from them.
 
 use super::error::NodeError;
 use super::ids::{hash, member_id};
@@ -49,7 +49,7 @@ pub struct GroupOptions {
     pub strategy: Strategy,
     /// What it orders.
     pub order: Ordering,
-    /// Who votes, and how many are enough.
+    /// The voters and their quorums.
     pub quorums: QuorumSystem,
     /// To whom a quorum's messages go.
     pub volume: Volume,
@@ -62,13 +62,13 @@ pub struct GroupOptions {
 pub struct NodeOptions {
     /// Tells clusters apart that have the same members.
     pub cluster_token: String,
-    /// The members that found the cluster, or that a node which joins may ask; a founder's place is its number.
+    /// The members that found the cluster, or that a node which joins may ask; a founder's index is its number.
     pub members: Vec<NodeMember>,
     /// Which of them this node is.
     pub me: ReplicaId,
-    /// Whether this node joins a cluster that there is. One with data goes on with it either way.
+    /// Whether this node joins an existing cluster. A node that has data continues with it either way.
     pub joins: bool,
-    /// Whether the members and the token are told for the first start alone, as etcd's flags tell them: what the data say counts from then on.
+    /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts go by the stored data.
     pub described_once: bool,
     /// Whether members and strategy may change while the system runs.
     pub dynamic: bool,
@@ -76,19 +76,19 @@ pub struct NodeOptions {
     pub strategies: fn(&str) -> Option<Strategy>,
     /// The regions and members that are to lead, the most preferred first.
     pub lead: Vec<String>,
-    /// A voter of a group without a leader that is away for longer is gone on without until it is back.
+    /// In a group without a leader, a voter that is absent for longer becomes an observer until it is back.
     pub absence_max: Option<Duration>,
     /// Where it keeps its data.
     pub data_dir: PathBuf,
-    /// The groups; those that this node does not vote in are left out by it.
+    /// The groups. The node skips those in which it does not vote.
     pub groups: Vec<GroupOptions>,
     /// The group that the etcd API serves.
     pub etcd_group: GroupId,
-    /// How often an idle leader shows that it lives.
+    /// The heartbeat interval of an idle leader.
     pub heartbeat: Duration,
-    /// How long silence lasts before somebody takes over.
+    /// The election timeout.
     pub election: Duration,
-    /// How long a request may take that names no deadline.
+    /// The timeout of a request that names no deadline.
     pub request_time_max: Duration,
     /// How long stopping may take.
     pub stop_time_max: Duration,
@@ -104,7 +104,7 @@ pub struct NodeOptions {
     pub retained_bytes_max: usize,
     /// How many bytes of its latest values each store keeps in memory. It reads the others from the disk.
     pub value_cache_bytes: usize,
-    /// How much the log grows before it is shortened.
+    /// How much the log grows before it is truncated.
     pub checkpoint_bytes: u64,
     /// Bytes of one segment of a log that is created.
     pub segment_bytes: u64,
@@ -117,18 +117,18 @@ pub struct NodeOptions {
     /// How it connects to its peers.
     #[cfg(feature = "serve")]
     pub dialer: Dialer,
-    /// The round trips to members that are to seem far away, by name: for trying regions on one machine.
+    /// Emulated round-trip times to members, by name, for trying regions on one machine.
     #[cfg(feature = "serve")]
     pub distances: BTreeMap<String, Duration>,
-    /// Whom plain HTTP is answered.
+    /// The origins and hosts allowed over plain HTTP.
     #[cfg(feature = "serve")]
     pub http: HttpRules,
-    /// What client listeners let the outside make them hold; how long they drain follows from how long stopping may take.
+    /// The limits of client listeners. Their drain time follows from `stop_time_max`.
     #[cfg(feature = "serve")]
     pub serve: ServeLimits,
     /// Operations in each list of a transaction.
     pub txn_ops_max: usize,
-    /// How often a watcher that asked for it is told the revision when nothing happens.
+    /// How often an idle watcher gets a progress notification, if it asked for them.
     pub notify_interval: Duration,
     /// How passwords are kept and tokens made.
     #[cfg(feature = "serve")]
@@ -164,7 +164,7 @@ impl NodeOptions {
         &self.members[usize::from(self.me.0)].region
     }
 
-    /// Which cluster this node belongs to, and under which name: as its data say, as a member tells it, or as it is founded.
+    /// Finds this node's cluster and name: in its data, by asking a member, or from the founding description.
     pub(crate) fn place(&self) -> Result<Place, NodeError> {
         let own = &self.members[usize::from(self.me.0)];
         if let Some(joined) = Joined::read(&self.data_dir)? {
@@ -284,7 +284,7 @@ impl NodeOptions {
             batches_in_flight_max: self.batches_in_flight_max,
             pending_commands_max: self.pending_commands_max,
             transfer_bytes_max: TRANSFER_BYTES,
-            // No two runs have the same, not even those of a disk and of a copy of it.
+            // This number differs for every run, even between a disk and a copy of it.
             ..Settings::new(Arc::new(config), group.strategy, BootCount(me.start.run))
         }
     }

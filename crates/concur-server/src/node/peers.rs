@@ -1,11 +1,11 @@
-//! The other nodes, as the driver knows them: whom to reach, what is sent to them, and what comes.
+//! The driver's view of the other nodes: which to reach, and the messages to and from them.
 //!
-//! Nodes are known by their ids, which follow from their names; the driver tells the groups' numbers from them. Whom to reach and whom to
-//! accept changes while the node runs ([`Peers::keep`]). How is for [`Links`] to say: by streams, or within one program ([`Local`]). Links may
-//! lose what is sent.
+//! Nodes are known by their ids, which follow from their names; the driver maps them to each group's replica ids. Whom to reach and whom to
+//! accept changes while the node runs ([`Peers::keep`]). [`Links`] carries the messages: over streams, or within one program ([`Local`]).
+//! Links may lose what is sent.
 //!
-//! A node that is told by a peer that its disk is an old copy exchanges nothing more with anybody, for as long as it runs: those who do
-//! not remember would count its vote. One whose disk is refused for another reason goes on with those who take it.
+//! Once a peer tells a node that its disk is an old copy, the node exchanges no messages for the rest of its run: peers that do not
+//! remember the disk would count its vote. A node whose disk is refused for another reason continues with the peers that accept it.
 
 mod known;
 mod local;
@@ -31,8 +31,7 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 
 /// How peers are reached.
 pub(crate) trait Links: Debug {
-    /// Reaches these and nobody else, accepts them, and tells those who ask of the groups. Answers which links ended. Must be called on the
-    /// runtime.
+    /// Sets the peers to dial and accept, and the groups to list on request. Returns which links ended. Must be called on the runtime.
     fn keep(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<Listed>) -> Vec<u64>;
 
     /// Queues an envelope for a peer.
@@ -51,7 +50,7 @@ pub(crate) trait Links: Debug {
     fn close(&mut self);
 }
 
-/// The sending side of all links, and the one queue of what comes.
+/// The sending side of all links, and the one queue of incoming messages.
 #[derive(Debug)]
 pub(crate) struct Peers {
     me: Me,
@@ -91,7 +90,7 @@ impl Peers {
         self.me.cluster
     }
 
-    /// Reaches these and nobody else; see [`Links::keep`].
+    /// Sets the peers to reach; see [`Links::keep`].
     pub(crate) fn keep(&mut self, peers: Vec<Peer>, groups: Vec<Listed>) {
         if self.silenced {
             return;
@@ -119,7 +118,7 @@ impl Peers {
         self.links.flush()
     }
 
-    /// What came, without waiting longer than until something did.
+    /// Appends the received messages to `into`, without blocking.
     pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, into: &mut Vec<FromPeer>) -> bool {
         let before = into.len();
         if !self.silenced && lock(&self.standing).is_silenced() {
@@ -138,7 +137,7 @@ impl Peers {
         into.len() > before
     }
 
-    /// Who can be reached.
+    /// The connected peers.
     pub(crate) fn connected(&self) -> &BTreeSet<u64> {
         &self.connected
     }

@@ -1,12 +1,12 @@
-//! Calls whose `:authority` is none, as some of etcd's clients send them.
+//! Repairs the invalid `:authority` that some of etcd's clients send.
 //!
-//! Go's gRPC puts there whatever the endpoint was called: a URL (etcdctl 3.4), a socket's path, or `#initially=[127.0.0.1:2379]`
-//! (etcdctl 3.5.0). Servers in Go take that, and nothing of gRPC depends on it; but the HTTP/2 layer below us refuses such a request before it is
-//! one. So the heads of requests are looked at as they come, and an authority that none can be is written over.
+//! Go's gRPC puts there whatever the endpoint was called: a URL (etcdctl 3.4), a socket's path, or `#initially=[127.0.0.1:2379]` (etcdctl
+//! 3.5.0). Servers in Go take that, and nothing of gRPC depends on it; but the HTTP/2 layer below us refuses such a request before a
+//! service sees it. So this module inspects incoming headers and overwrites an invalid authority.
 //!
-//! Both sides of a connection keep a table of the headers that were sent before (HPACK, RFC 7541), and must put the same sizes into it. So the text
-//! that takes the place has as many letters: `aaa…`, whose code is never longer than what was there. What is saved becomes padding of
-//! the frame, and every frame keeps its length. An empty authority refers to the protocol's own table, and is left out.
+//! Both sides of a connection keep a table of the headers that were sent before (HPACK, RFC 7541), and must put the same sizes into it. So
+//! the replacement has as many letters: `aaa…`, whose code is never longer than what was there. What is saved becomes padding of the frame,
+//! and every frame keeps its length. An empty authority refers to the protocol's own table, and is left out.
 //!
 //! A head that comes in pieces is kept until it is whole, up to [`HEAD_BYTES_MAX`]. Larger ones, those in more than one frame, and what is not
 //! HTTP/2 pass as they are.
@@ -36,11 +36,11 @@ pub(super) struct Readable<S> {
     place: Place,
     /// The beginning of a head that has not come whole.
     held: BytesMut,
-    /// What was looked at and found no room.
+    /// Inspected bytes that did not fit the reader's buffer.
     ready: BytesMut,
 }
 
-/// Where in what comes one is.
+/// The position in the incoming bytes.
 enum Place {
     /// So many bytes of the preface were there.
     Preface(usize),
@@ -72,7 +72,7 @@ impl<S: AsyncRead + Unpin> Readable<S> {
 }
 
 impl Place {
-    /// Looks at what came, and mends it. Answers how much of it may pass; the rest is the beginning of a head.
+    /// Inspects and repairs received bytes. Returns how many may pass; the rest is the beginning of a head.
     fn pass(&mut self, bytes: &mut [u8]) -> usize {
         let mut at = 0;
         while at < bytes.len() {
@@ -169,7 +169,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Readable<S> {
     }
 }
 
-/// Writes over an authority that is none, in a whole frame of headers. What cannot be read is left to be refused.
+/// Overwrites an invalid authority in a whole HEADERS frame. Leaves a malformed frame for the HTTP/2 layer to refuse.
 fn mend(frame: &mut [u8]) {
     let flags = frame[4];
     let padded = flags & PADDED != 0;
@@ -181,7 +181,7 @@ fn mend(frame: &mut [u8]) {
     // The length of the padding is a byte too, where there was none.
     let Some(saved) = (to - from).checked_sub(text.len()) else { return };
     let Some(more) = saved.checked_sub(usize::from(!padded)) else {
-        // As long as it was.
+        // The replacement has the same length.
         return frame[from..to].copy_from_slice(&text);
     };
     let Ok(length) = u8::try_from(padding + more) else { return };
@@ -195,7 +195,7 @@ fn mend(frame: &mut [u8]) {
     frame[begin + block.len()..].fill(0);
 }
 
-/// What of a block of headers is to be replaced, and by what, if its authority is none.
+/// The range of a header block to replace, and its replacement, if the authority is invalid.
 fn wrong_authority(block: &[u8]) -> Option<(usize, usize, Vec<u8>)> {
     let mut reader = Reader { block, at: 0 };
     while let Some(&first) = block.get(reader.at) {
@@ -279,7 +279,7 @@ impl Reader<'_> {
         None
     }
 
-    /// RFC 7541 §5.2. A text that is there and has other letters than those of [`CODES`] is nothing within.
+    /// RFC 7541 §5.2. Returns `Some(None)` for a coded text with letters outside [`CODES`].
     fn text(&mut self) -> Option<Option<Vec<u8>>> {
         let (is_coded, bytes) = self.raw()?;
         Some(if is_coded { decoded(bytes) } else { Some(bytes.to_vec()) })

@@ -41,7 +41,7 @@ pub(super) struct Counted {
 }
 
 impl Counted {
-    /// Tells why the connection ends, if it takes that at once.
+    /// Tells the client why the connection ends, if the write does not block.
     fn tell(&mut self, why: &[u8], cx: &mut Context<'_>) {
         if self.pings.is_between_frames() {
             let _ = Pin::new(&mut self.stream).poll_write(cx, why);

@@ -1,4 +1,4 @@
-//! How long a new connection may take to say what it wants.
+//! The time limit for a new connection's first headers.
 //!
 //! The limit begins with the connection, and ends with the headers of its first request, or with HTTP/2's preface. From then on a client may be
 //! silent: one of HTTP/1 up to [`ServeLimits::rest_time_max`](super::ServeLimits::rest_time_max), which also holds for the headers that follow.
@@ -17,7 +17,7 @@ const OTHER: usize = usize::MAX - 1;
 const ENOUGH: usize = usize::MAX;
 
 impl Heads {
-    /// These bytes came.
+    /// Notes received bytes.
     pub(super) fn came(&self, bytes: &[u8]) {
         let said = self.0.load(Ordering::Relaxed);
         if said >= OTHER || bytes.is_empty() {
@@ -37,7 +37,7 @@ impl Heads {
         self.0.store(ENOUGH, Ordering::Relaxed);
     }
 
-    /// Returns after so long if the connection has not said enough by then.
+    /// Returns after `time_max` if neither the preface nor a request's headers have arrived by then.
     pub(super) async fn late(&self, time_max: Duration) {
         tokio::time::sleep(time_max).await;
         if self.0.load(Ordering::Relaxed) == ENOUGH {

@@ -1,8 +1,7 @@
-//! What requests that are not whole yet may make a node hold.
+//! Bounds the memory that incomplete requests hold.
 //!
-//! A request's first bytes are free. From there on they are taken from one budget, which all connections share, and the rest has to come in
-//! time: so neither many who begin large requests, nor some who never end them, fill the memory. What is taken is given back when the request
-//! was read.
+//! A request's first bytes are free. Further bytes count against one budget that all connections share, and must arrive in time. So neither
+//! many large requests nor unfinished ones fill the memory. A request releases its share once it has been read.
 
 use super::limits::ServeLimits;
 use bytes::Bytes;
@@ -46,7 +45,7 @@ impl Intake {
     }
 }
 
-/// A body that is paid for as it comes.
+/// A body whose bytes count against the budget as they arrive.
 #[derive(Debug)]
 pub struct Taken {
     body: tonic::body::Body,
@@ -57,7 +56,7 @@ pub struct Taken {
 }
 
 impl Taken {
-    /// Pays for what came.
+    /// Charges the received bytes to the budget.
     fn pay(&mut self) -> Result<(), Status> {
         let owed = self.came.saturating_sub(FREE_BYTES).div_ceil(UNIT_BYTES);
         let paid = self.held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);

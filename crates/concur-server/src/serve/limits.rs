@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// What one listener lets the outside make it hold.
+/// Bounds the resources that one listener's connections may use.
 #[derive(Debug, Clone)]
 pub struct ServeLimits {
     /// Open connections.
@@ -27,11 +27,11 @@ pub struct ServeLimits {
     pub unread_bytes_max: usize,
     /// How long such a request may take to come whole.
     pub body_time_max: Duration,
-    /// How often a silent HTTP/2 connection is asked whether it lives; zero: never.
+    /// How often the server pings a silent HTTP/2 connection; zero: never.
     pub ping_interval: Duration,
-    /// How long it may take to say so.
+    /// How long the client may take to answer a ping.
     pub ping_time_max: Duration,
-    /// How far apart a client's pings must be; zero: as it likes.
+    /// How far apart a client's pings must be; zero: no limit.
     pub ping_apart_min: Duration,
     /// How long requests under way may take after the stop signal.
     pub drain_time_max: Duration,

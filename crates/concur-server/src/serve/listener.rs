@@ -33,7 +33,7 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// The next connection, and who is at its other end; of a Unix socket nobody that has an address.
+    /// The next connection and its remote address, which is unspecified for a Unix socket.
     pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {
@@ -41,7 +41,7 @@ impl Listener {
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%error, "a connection was gone before it was served");
                 }
-                // One of IPv4 that came to a socket for both.
+                // A dual-stack socket reports an IPv4 client by a mapped address.
                 Ok((stream, SocketAddr::new(from.ip().to_canonical(), from.port())))
             }
             Self::Unix(listener, _) => {

@@ -1,8 +1,8 @@
 //! How often a client may ping: gRPC's rule for keepalive, which its clients know.
 //!
-//! Frames are followed by their heads as they pass, in both directions. A ping that comes sooner than allowed behind the last one is a
-//! strike; whatever the server sends of an answer clears them, since clients also ping to measure what they receive. A connection with
-//! more than [`STRIKES_MAX`] strikes ends. What is not HTTP/2 is not looked at.
+//! This module tracks frame headers in both directions. A ping that comes sooner than allowed after the last one is a strike; whatever the
+//! server sends of an answer clears them, since clients also ping to measure what they receive. A connection with more than [`STRIKES_MAX`]
+//! strikes ends. Other protocols than HTTP/2 pass unchecked.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ pub(super) struct Pings {
     strikes: u32,
 }
 
-/// Where in a sequence of frames one is.
+/// The position in a sequence of frames.
 #[derive(Debug, Default)]
 struct Frames {
     head: [u8; 9],
@@ -47,7 +47,7 @@ struct Frames {
 }
 
 impl Frames {
-    /// Goes on by these bytes; says the kind and the flags of each frame that begins.
+    /// Advances over `bytes`, and reports the kind and flags of each frame that begins.
     fn pass(&mut self, mut bytes: &[u8], mut begins: impl FnMut(u8, u8)) {
         while !bytes.is_empty() {
             let skipped = self.payload.min(bytes.len());
@@ -75,7 +75,7 @@ impl Pings {
         Self { apart_min: apart_min.saturating_sub(SLACK), preface: 0, is_http2, incoming, outgoing, last: None, strikes: 0 }
     }
 
-    /// These bytes came. Whether the connection may go on.
+    /// Notes received bytes. Returns whether the connection may go on.
     pub(super) fn came(&mut self, mut bytes: &[u8], now: impl Fn() -> Instant) -> bool {
         let taken = (PREFACE.len() - self.preface).min(bytes.len());
         self.is_http2 &= bytes[..taken] == PREFACE[self.preface..self.preface + taken];
@@ -95,12 +95,12 @@ impl Pings {
         self.strikes <= STRIKES_MAX
     }
 
-    /// Whether a frame may be put behind what left.
+    /// Whether the sent bytes end at a frame boundary.
     pub(super) fn is_between_frames(&self) -> bool {
         self.outgoing.payload == 0 && self.outgoing.filled == 0
     }
 
-    /// These bytes left.
+    /// Notes sent bytes.
     pub(super) fn left(&mut self, bytes: &[u8]) {
         if !self.is_http2 {
             return;

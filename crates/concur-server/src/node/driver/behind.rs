@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 const BULK_BYTES: usize = 256 << 10;
 /// More than this waits only if the engine cannot keep up.
 const GATHERED_BYTES_MAX: usize = 128 << 20;
-/// A machine that reports everything rests so many times as long as it took to go through its state, and never longer than this.
+/// After reading a machine that reports everything, the node waits this many times as long as the read took, up to `REST_MAX`.
 const REST_FACTOR: u32 = 20;
 const REST_MAX: Duration = Duration::from_secs(10);
 
@@ -49,7 +49,7 @@ pub(crate) struct Behind {
     images: BTreeMap<GroupId, EngineImage>,
     /// The groups whose snapshot the engine is collecting.
     collecting: BTreeSet<GroupId>,
-    /// Until when machines that report everything are left alone.
+    /// The earliest time at which to read each machine that reports everything again.
     rests: BTreeMap<GroupId, Instant>,
 }
 
@@ -135,7 +135,7 @@ impl Behind {
         self.submit()
     }
 
-    /// A group fetches no snapshot any more: what was collected of one is dropped.
+    /// Drops the collected parts of a snapshot that a group no longer fetches.
     pub(crate) fn collect_no_more(&mut self, group: GroupId) -> Result<(), EngineError> {
         if !self.collecting.remove(&group) {
             return Ok(());
@@ -173,7 +173,7 @@ impl Behind {
         self.submit()
     }
 
-    /// Puts everything that gathered behind the commands that wait.
+    /// Queues all gathered changes after the waiting commands.
     fn gather_up(&mut self) {
         for (group, gathered) in std::mem::take(&mut self.gathered) {
             let write = Write { group, bulk: gathered.changes, mark: gathered.mark };
@@ -182,7 +182,7 @@ impl Behind {
         }
     }
 
-    /// Has what was handed over made durable, if anything was since the last time.
+    /// Asks the engine to sync, if it got changes since the last sync.
     pub(crate) fn sync(&mut self) -> Result<(), EngineError> {
         self.flush()?;
         if std::mem::take(&mut self.unsynced) {
@@ -198,7 +198,7 @@ impl Behind {
         self.submit()
     }
 
-    /// Where what the engine has is read.
+    /// A reader of the engine's state; `None` if the engine has failed.
     pub(crate) fn reader(&self) -> Option<Arc<dyn EngineRead>> {
         (!self.failed).then(|| self.engine.reader())
     }

@@ -1,10 +1,10 @@
-//! What stands beside a replicated key-value store: its watches, and what is proposed because time passes.
+//! The background tasks of a replicated key-value store: its watches and its timed proposals.
 //!
-//! Whoever leads, or stands for it, proposes the end of leases that are due, compactions that the retention asks for, and the quota that
-//! it was started with. What is to happen after a while goes by this node's monotonic clock.
+//! The leader, or the member that acts as one, proposes the expiry of due leases, compactions that the retention asks for, and the quota
+//! that it was started with. Delays use this node's monotonic clock.
 //!
-//! While not all members know how to agree on time, leases go by wall clocks. After a time without a leader nobody could renew one, so
-//! the first thing that a leader proposes there is to stop the leases' clock for as long.
+//! Until all members support agreed time, leases use wall clocks. No client can renew a lease while there is no leader, so a new leader
+//! then first proposes to stop the leases' clock for the length of that gap.
 
 use super::group::{GroupTasks, LocalReplica};
 use crate::handle::store::{WatchRequests, takes_space};
@@ -22,21 +22,21 @@ use std::time::Instant;
 const WATCHES_MAX: usize = 4096;
 /// Leases that one command ends.
 const LEASES_MAX: usize = 1024;
-/// How long after a proposal that leases end it is made again.
+/// How long the leader waits before it proposes an expiry again.
 const EXPIRE_AGAIN_MS: u64 = 500;
-/// How long after a proposal of the quota it is made again.
+/// How long the leader waits before it proposes the quota again.
 const QUOTA_AGAIN_MS: u64 = 5000;
 
 /// How many commands a tick proposes to move a compaction on.
 const COMPACTION_COMMANDS: usize = 256;
 
-/// What they are made with.
+/// The inputs of a store's background tasks.
 pub(crate) struct StoreTasksOptions {
     pub(crate) watches: WatchRequests,
     pub(crate) pulse: Arc<Pulse>,
     pub(crate) hub: Hub,
     pub(crate) retention: Retention,
-    /// How large the store may become, as this node was told: what counts when it leads.
+    /// This node's configured quota, which takes effect when it leads.
     pub(crate) quota_bytes: u64,
     /// The engine's file.
     pub(crate) state_file: PathBuf,
@@ -78,7 +78,7 @@ impl StoreTasks {
         }
     }
 
-    /// What a leader owes to leases.
+    /// Makes the leader's proposals for leases.
     fn look_after_leases(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64, wall_ms: u64) {
         let leads = local.facts.leader == Some(local.me());
         if leads && !self.leads && !local.replica.machine().agrees_on_time() {
@@ -87,7 +87,7 @@ impl StoreTasks {
             if held && by_ms > 0 {
                 local.propose(Command::LeaseGrace { by_ms }.by_node().to_bytes());
             }
-            // What is due now may be saved by that command: look again once it was executed.
+            // That command may extend leases that are due now: check again once it is applied.
             self.expire_at_ms = now_ms + EXPIRE_AGAIN_MS;
         }
         self.leads = leads;
@@ -103,7 +103,7 @@ impl StoreTasks {
         }
     }
 
-    /// The quota is part of the state, so that all refuse the same command: whoever leads has it made what it was told.
+    /// The quota is part of the state, so that all replicas refuse the same commands. The leader proposes its own configured value.
     fn look_after_the_quota(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
         let quota_bytes = self.options.quota_bytes;
         if self.leads && now_ms >= self.quota_at_ms && local.replica.machine().config().quota_bytes != quota_bytes {
@@ -172,7 +172,7 @@ impl GroupTasks<Kv> for StoreTasks {
         let store = machine.status();
         status.revision = u64::try_from(store.revision.0).unwrap_or(0);
         status.storage_used_bytes = store.used_bytes;
-        // What is executed may not be in the file yet.
+        // What is applied may not be in the file yet.
         status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |file| file.len()).max(store.used_bytes);
     }
 

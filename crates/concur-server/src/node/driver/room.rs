@@ -1,7 +1,7 @@
 //! Room on the disk: what a node does when there is none, and when there is some again.
 //!
-//! The disk is full for the log when no spare segment can be made, and for the engine when a write of it was refused. Either way the
-//! node refuses what takes space, gives up the space that was put aside, and looks for room until both can go on.
+//! The disk is full for the log when no spare segment can be made, and for the engine when a write of it was refused. Either way the node
+//! refuses what takes space, releases its reserve, and looks for room until both can go on.
 //!
 //! An engine whose write was refused is stalled: it leaves its file as it is, and keeps later changes in memory. The log keeps everything
 //! above what the file holds durably. When there is room, the engine copies its state into a new file, which replaces the old one once it
@@ -15,12 +15,12 @@ use concur_core::StateMachine;
 use concur_store::engine::{EngineCommand, EngineError};
 use std::time::{Duration, Instant};
 
-/// How often a full disk is looked at.
+/// How often the node checks a full disk for room.
 const LOOK: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// If so much more is free than at its last attempt, the engine tries a new file without a pause.
 const FREED_BYTES: u64 = 4 << 20;
-/// An engine that ran out of room is trusted with more only when there is so much.
+/// The free space that an engine needs to take more writes after it ran out of room.
 const ENGINE_BYTES_MIN: u64 = 24 << 20;
 
 impl<M: StateMachine> Driver<M> {
@@ -94,7 +94,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Looks whether a full disk has room again, for the log, for the engine, and to put some aside.
+    /// Checks whether a full disk has room again for the log, the engine and the reserve.
     pub(super) fn look_for_room(&mut self, now: Instant) -> Result<(), NodeError> {
         if now < self.room.look_at || !(self.room.is_full() || self.room.reserve_used) {
             return Ok(());

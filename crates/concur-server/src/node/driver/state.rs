@@ -1,4 +1,4 @@
-//! What the driver of a node remembers.
+//! The driver's state.
 
 use super::behind::Behind;
 use super::clock::{Clock, Nodes};
@@ -24,7 +24,7 @@ pub(crate) struct Parts<M: StateMachine> {
     pub(crate) groups: Vec<Group<M>>,
     pub(crate) log: Log<FileDisk>,
     pub(crate) behind: Behind,
-    /// Behind those who write into it: dropping it lets another process have the directory.
+    /// Declared after its writers: dropping it lets another process take the directory.
     pub(crate) dir: DataDir,
     pub(crate) engine_events: mpsc::UnboundedReceiver<EngineEvent>,
     pub(crate) peers: Peers,
@@ -38,7 +38,7 @@ pub(crate) struct Parts<M: StateMachine> {
 
 /// The driver of one node.
 pub(crate) struct Driver<M: StateMachine> {
-    /// Before the parts: its threads read the engine's file.
+    /// Declared before `parts`, so it is dropped first: its threads read the engine's file.
     pub(crate) views: Views,
     pub(crate) parts: Parts<M>,
     pub(crate) from_peers: Vec<FromPeer>,
@@ -56,15 +56,15 @@ pub(crate) struct Driver<M: StateMachine> {
     pub(crate) refused: Option<String>,
 }
 
-/// How long the engine waits after an attempt for which there was no room, at first and at most.
+/// The engine's first pause after an attempt that found no room.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
 
 /// What is known of the room on the disk.
 pub(crate) struct Room {
-    /// For whom there is none.
+    /// Whether the log, and whether the engine, is out of room.
     pub(crate) log_full: bool,
     pub(crate) engine_full: bool,
-    /// The space put aside was given up, and is to be put aside again.
+    /// The node released its reserve and has yet to restore it.
     pub(crate) reserve_used: bool,
     pub(crate) look_at: Instant,
     /// When the engine is to be written anew, if it failed for want of room.
@@ -85,12 +85,12 @@ impl Room {
     }
 }
 
-/// Who waits, by the number that the engine will tell.
+/// The requests that wait for the engine, by the number that it will report.
 #[derive(Default)]
 pub(crate) struct Upkeep {
     pub(crate) next: u64,
     pub(crate) waiting: BTreeMap<u64, (GroupId, Wanted)>,
-    /// Those who asked for a compaction while one is under way get that one's answer.
+    /// Callers that asked for a defragmentation while one was running. They share its result.
     pub(crate) joined: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
 }
 
@@ -99,7 +99,7 @@ impl Upkeep {
         self.waiting.values().any(|(_, wanted)| matches!(wanted, Wanted::Compacted(_)))
     }
 
-    /// The engine has come to a number. Answers of which group a view is to be opened, if that was wanted.
+    /// Completes the request whose number the engine reported. Returns the group and the view to open, if it asked for one.
     pub(crate) fn told(&mut self, number: u64, done: bool, behind: &Behind) -> Option<(GroupId, u64)> {
         match self.waiting.remove(&number) {
             Some((group, Wanted::Kept(reply, caught_up))) => {
@@ -108,7 +108,7 @@ impl Upkeep {
                 }
             }
             Some((_, Wanted::Compacted(reply))) => {
-                // Somebody takes a snapshot: what that shows has to stay.
+                // An open snapshot still needs its pages.
                 let answer = if done { Ok(()) } else { Err(DefragmentError::Busy) };
                 for reply in self.joined.drain(..).chain([reply]) {
                     let _ = reply.send(answer);
@@ -121,13 +121,13 @@ impl Upkeep {
     }
 }
 
-/// Who left, and when that was noticed; and since when this node is in no configuration.
+/// The known peers, those that left and when, and since when this node is in no configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
     pub(crate) known: BTreeMap<u64, Peer>,
     pub(crate) left: BTreeMap<u64, (Peer, Instant)>,
     pub(crate) removed_at: Option<Instant>,
-    /// Members of later configurations than this node has come to, as somebody told it; and when somebody was asked last.
+    /// Members of configurations that this node has not applied yet, as a peer reported them; and when the node last asked.
     pub(crate) told: BTreeMap<u64, Peer>,
     pub(crate) asked_at: Option<Instant>,
 }

@@ -1,7 +1,7 @@
-//! Who waits for the engine: to have what is executed, so that it can be looked at where it is kept, or to give unused space back.
+//! Requests that wait for the engine: to store everything applied, so that it can be read there, or to release unused space.
 //!
-//! The engine has a thread of its own, so neither holds the node up. What is executed meanwhile gathers (`behind`); only when very
-//! much has are commands refused.
+//! The engine has a thread of its own, so neither blocks the node. Changes applied meanwhile gather in `behind`; the node refuses commands
+//! only when that backlog is very large.
 
 use super::group::Wanted;
 use super::state::Driver;
@@ -9,11 +9,11 @@ use crate::handle::DefragmentError;
 use concur_core::{GroupId, StateMachine};
 use concur_store::engine::EngineCommand;
 
-/// With less room on the disk nothing is compacted.
+/// The least free space with which the node defragments.
 const COMPACTION_BYTES: u64 = 8 << 20;
 
 impl<M: StateMachine> Driver<M> {
-    /// Passes on what is wanted of the engine. Whoever waits hears nothing but the end of its channel if the engine failed.
+    /// Passes the groups' requests to the engine. If the engine has failed, callers see only a closed channel.
     pub(crate) fn look_after_the_engine(&mut self) {
         let wanted = self.parts.groups.iter_mut().flat_map(|group| {
             let id = group.local.id;
@@ -31,7 +31,7 @@ impl<M: StateMachine> Driver<M> {
                 continue;
             }
             let wanted = match wanted {
-                // It moves what is kept before it gives anything back, and would end the engine's run.
+                // Defragmentation moves data before it frees any, so the engine would run out of room.
                 Wanted::Compacted(reply) if self.parts.dir.free_bytes().is_ok_and(|free| free < COMPACTION_BYTES) => {
                     let _ = reply.send(Err(DefragmentError::NoSpace));
                     continue;

@@ -1,7 +1,7 @@
 //! Views of the engine's state on their way to peers, each read on a thread of its own: no request waits for it.
 //!
-//! A thread reads one part ahead and waits until that is wanted. Its end is that of the view, of the peer's interest in it, or of the node, which
-//! waits for it: the file is another's from then on.
+//! A thread reads one part ahead and waits until that part is wanted. It ends when the view ends, the peer no longer needs it, or the node
+//! stops. The node joins the thread, since another node may open the file next.
 
 use concur_core::GroupId;
 use concur_replica::ViewPart;
@@ -19,7 +19,7 @@ pub(crate) struct Read {
     pub(crate) part: Option<ViewPart>,
 }
 
-/// Whoever reads a view.
+/// The thread that reads a view.
 struct Reader {
     /// Told when the next part is wanted.
     wants: Option<blocking::Sender<()>>,
@@ -89,7 +89,7 @@ impl Views {
         self.reads.poll_recv(cx)
     }
 
-    /// Lets go of all views but those that are needed.
+    /// Drops the views that are no longer needed.
     pub(crate) fn keep(&mut self, needs: impl Fn(GroupId, u64) -> bool) {
         self.readers.retain(|&(group, view), _| needs(group, view));
     }

@@ -28,7 +28,7 @@ pub(crate) struct Me {
     pub(crate) peer: String,
     /// The highest feature level that this program knows.
     pub(crate) level: u32,
-    /// What it was started as, if the member list has another name for it; else empty.
+    /// The name it was started with, if the member list has another name for it; else empty.
     pub(crate) started_as: String,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Peer {
     pub(crate) address: String,
     /// Whether it votes in a group, so that it must come with the disk with which it voted.
     pub(crate) votes: bool,
-    /// The life of that disk, if a configuration names it; else 0.
+    /// The incarnation of that disk, if a configuration names it; else 0.
     pub(crate) incarnation: u64,
 }
 
@@ -63,9 +63,9 @@ pub(crate) enum FromPeer {
     Frames(u64, Vec<Bytes>),
     /// A hint about a connection.
     Health(u64, Health),
-    /// Somebody of this cluster called whom no configuration known here lists, and says where it is reached: it may know a later one.
+    /// A node of this cluster that no known configuration lists has connected and gave this address. It may know a later configuration.
     Stranger(String),
-    /// A member was asked which configurations it knows.
+    /// A member replied with the configurations that it knows.
     Told(Told),
     /// A peer called or answered, and said who it is.
     Met(u64, Met),
@@ -78,21 +78,21 @@ pub(crate) struct Met {
     pub(crate) client_urls: Vec<String>,
     /// The highest feature level that its program knows.
     pub(crate) level: u32,
-    /// What it was started as, if the member list has another name for it.
+    /// The name it was started with, if the member list has another name for it.
     pub(crate) name: String,
 }
 
 /// What peers say of this node's disk.
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
-    /// It is an old copy, as a peer could tell.
+    /// A peer recognised the disk as an old copy.
     pub(crate) old_copy: Option<String>,
-    /// Who refuses it otherwise, and in which words.
+    /// The peers that refuse it for another reason, with their messages.
     pub(crate) refused: BTreeMap<u64, String>,
 }
 
 impl Standing {
-    /// Who is told that its disk is an old copy says nothing more.
+    /// A node sends nothing more once it learns that its disk is an old copy.
     pub(crate) fn is_silenced(&self) -> bool {
         self.old_copy.is_some()
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
-/// Members of one program, joined without sockets. They are held to the disks with which they came before, as long as this lives.
+/// Members of one program, joined without sockets. While this value lives, it checks each member's disk against the one seen before.
 #[derive(Debug, Clone, Default)]
 pub struct Local {
     rooms: Arc<Mutex<Rooms>>,
@@ -29,7 +29,7 @@ impl Local {
         known.admits(&me.start).map_err(|why| old_copy(&me.name, why))?;
         known.meet(&me.start);
         for (&other, to) in inboxes.iter() {
-            // All are of one program.
+            // All members run in one program, so they know the same feature level.
             let met = || Met { client_urls: Vec::new(), level: FEATURE_LEVEL, name: String::new() };
             let _ = to.try_send(FromPeer::Met(me.node, met()));
             let _ = to.try_send(FromPeer::Health(me.node, Health::Up));
@@ -68,7 +68,7 @@ impl Local {
 struct Inside {
     me: u64,
     local: Local,
-    /// What waits for each.
+    /// The queued frames for each peer.
     frames: BTreeMap<u64, Vec<Bytes>>,
     entered: bool,
 }

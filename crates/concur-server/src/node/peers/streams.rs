@@ -1,24 +1,24 @@
 //! Streams to and from the other nodes.
 //!
-//! Each node dials every other and sends on the stream it dialled; what it receives comes on streams that the others dialled. A
-//! stream begins with a hello on both sides: cluster, node, and which start on which disk this is. A foreign cluster, a node that is
-//! meant for somebody else, and a voter whose disk was replaced are refused, since it has forgotten what it promised. A learner
-//! may come with any disk. An old copy of a disk is refused whoever comes with it: [`DiskSeen`](concur_peers::DiskSeen) tells, from what is
-//! remembered of each peer (`memory`), and both sides of a stream ask it.
+//! Each node dials every other and sends on the stream it dialled; what it receives comes on streams that the others dialled. A stream
+//! begins with a hello on both sides: cluster, node, and which start on which disk this is. A node refuses a foreign cluster, a hello meant
+//! for another node, and a voter whose disk was replaced, which has lost its promises. A learner may come with any disk. An old copy of a
+//! disk is always refused: [`DiskSeen`](concur_peers::DiskSeen) detects it from what the node remembers of each peer (`memory`), and both
+//! sides of a stream check.
 //!
 //! A stream is frames on the bare connection (`framed`), which the driver writes itself. If the other side rejects their preface, as an older
 //! program or an HTTP proxy does, the node dials again and opens a gRPC stream. Each connection negotiates anew.
 //!
-//! Links may lose, and these do rather than buffer: what is sent while a peer is unreachable is dropped, and of bulk the oldest
-//! goes when its queue is full. Urgent messages (elections, heartbeats) have a queue of their own that leaves first. Whatever waits
-//! when the socket has room leaves as one message.
+//! Links may lose messages. These drop messages to an unreachable peer, and the oldest bulk message when the bulk queue is full. Urgent
+//! messages (elections, heartbeats) have a queue of their own that leaves first. Whatever waits when the socket has room leaves as one
+//! message.
 //!
-//! A peer whose address begins with `https://` is dialled by TLS; whether certificates are asked for is its listener's to say. What a
-//! hello proves is the same either way.
+//! A peer whose address begins with `https://` is dialled by TLS; its listener decides whether to ask for certificates. What a hello proves
+//! is the same either way.
 //!
-//! What comes from a peer that is to seem far away waits for as long as it would travel (`distance`).
+//! Messages from a peer with an emulated distance are delayed by their travel time (`distance`).
 //!
-//! A connection that is reset or refused is told at once as a hint that the peer's process is gone.
+//! A connection that is reset or refused is reported at once as a hint that the peer's process is gone.
 
 mod accept;
 mod dial;
@@ -46,7 +46,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How often what peers tell of their logs is made durable.
+/// How often the node persists the log positions that peers report.
 const KEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// The streams that this node dials.
@@ -60,7 +60,7 @@ struct Streams {
 }
 
 impl Peers {
-    /// Makes what dials peers, and what accepts their streams. Must be called on a runtime.
+    /// Makes the dialling side and the acceptor. Must be called on a runtime.
     pub(crate) fn streams(me: Me, memory: Memory, options: &NodeOptions, metrics: PeerMetrics) -> (Self, Acceptor) {
         let (dialer, distances) = (options.dialer.clone(), Arc::new(options.distances.clone()));
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
@@ -130,7 +130,7 @@ impl Links for Streams {
     }
 }
 
-/// Makes durable, now and then, how far the peers' logs are.
+/// Periodically persists the peers' durable log positions.
 async fn keep_memory(shared: Shared) {
     while !shared.inbox.is_closed() {
         shared.memory.keep().await;

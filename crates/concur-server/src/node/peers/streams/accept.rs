@@ -157,7 +157,7 @@ impl Accepting {
         }
     }
 
-    /// Whether somebody of this cluster calls whom no configuration known here lists: it may have come in while this node was away.
+    /// Whether the caller is of this cluster but in no known configuration. It may have joined while this node was away.
     fn is_stranger(&self, hello: &Hello) -> bool {
         let directory = lock(&self.shared.directory);
         let ours = hello.cluster == self.shared.me.cluster && hello.to == self.shared.me.node;
@@ -180,7 +180,7 @@ impl Accepting {
         directory.groups.iter().filter(lists).map(group).collect()
     }
 
-    /// The feature level that whoever is in these groups must know.
+    /// The feature level that a member of these groups must know.
     fn level_of(&self, groups: &[Group]) -> u32 {
         let directory = lock(&self.shared.directory);
         let mine = directory.groups.iter().filter(|listed| groups.iter().any(|group| group.id == listed.id.0));

@@ -34,8 +34,8 @@ pub(super) struct Dial {
 }
 
 impl Dial {
-    /// Keeps a stream to `peer` until the outbox is closed. With which disk it votes is for the directory to say, at each attempt: it
-    /// may have been rebuilt since.
+    /// Keeps a stream to `peer` until the outbox is closed. Each attempt looks up the peer's incarnation in the directory, as the peer may
+    /// have been rebuilt since.
     pub(super) async fn run(self, mut peer: Peer, outbox: Arc<Outbox>) {
         let mut pause = PAUSE;
         let mut told = String::new();

@@ -1,5 +1,5 @@
-//! Distance: what a peer sends is heard as late as if it were as far away as it is said to be. So a system of several regions can be tried on
-//! one machine.
+//! Emulated distance: delays a peer's messages by their configured travel time, so that a system of several regions can be tried on one
+//! machine.
 
 use crate::node::peers::known::{FromPeer, INBOX_MAX};
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl Way {
         Self::Far(round_trip / 2, sender)
     }
 
-    /// Whether the node still listens.
+    /// Delivers a message. Returns whether the node still listens.
     pub(super) async fn send(&self, message: FromPeer) -> bool {
         match self {
             Self::Near(inbox) => inbox.send(message).await.is_ok(),

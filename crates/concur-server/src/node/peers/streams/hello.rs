@@ -1,4 +1,4 @@
-//! The hello with which streams begin, whom it admits, and what those who dial and those who accept share.
+//! The hello that opens a stream, the checks that admit a peer, and the state shared by the dialling and accepting sides.
 
 use super::memory::Memory;
 use crate::metrics::PeerMetrics;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 pub(super) const FRAMES_VERSION: u32 = 1;
 /// The largest message of a stream: the largest batch, and room for what goes with it.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Carries, beside the words of a refusal, what is wrong with the caller's disk.
+/// The metadata key by which a refusal says what is wrong with the caller's disk.
 pub(super) const REFUSED: &str = "concur-refused";
 
 /// Whom this node accepts, and what it tells those who ask to join.
@@ -24,7 +24,7 @@ pub(crate) struct Directory {
     pub(crate) groups: Vec<Listed>,
 }
 
-/// What those who accept and those who dial share.
+/// The state shared by the accepting and dialling tasks.
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
     pub(crate) me: Me,
@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     pub(crate) standing: Arc<Mutex<Standing>>,
     pub(crate) inbox: mpsc::Sender<FromPeer>,
     pub(crate) metrics: PeerMetrics,
-    /// The round trips to members that are to seem far away, by name.
+    /// Emulated round-trip times to members, by name.
     pub(crate) distances: Arc<BTreeMap<String, Duration>>,
 }
 
@@ -55,14 +55,14 @@ impl Directory {
 }
 
 impl Shared {
-    /// How far a peer is to seem.
+    /// The emulated round-trip time to a peer.
     pub(super) fn distance(&self, node: u64) -> Duration {
         let directory = lock(&self.directory);
         let name = directory.peers.get(&node).map(|peer| &peer.name);
         name.and_then(|name| self.distances.get(name)).copied().unwrap_or_default()
     }
 
-    /// Takes up a peer that called or answered, or says why not. With which disk it came is durable before anything that it says counts.
+    /// Admits a peer that called or answered, or returns why not. Persists the identity of its disk before any of its messages counts.
     pub(crate) async fn admit(&self, hello: &Hello) -> Result<Met, Refusal> {
         let start = start_of(hello);
         {
@@ -129,7 +129,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// As the one who is refused is told, beside the words; nothing where the words are enough.
+    /// The code sent with the refusal's message; `None` where the message is enough.
     pub(crate) fn code(self) -> Option<&'static str> {
         match self {
             Self::Caller => None,

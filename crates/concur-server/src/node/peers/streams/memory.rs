@@ -5,12 +5,12 @@
 //! runs    the same, with the random number of that start and how far the member's log is known to be durable
 //! ```
 //!
-//! Each is text, written whole, `runs` with a checksum in front. Programs that know no `runs` read and write `peers`; so both are read, and the later one counts. A file
-//! that is missing or damaged is made up for by the other. Without both this node has forgotten which disks its peers came with; the peers
-//! remember one another, and it goes on.
+//! Each is text, written whole, `runs` with a checksum in front. Programs that know no `runs` read and write `peers`; so both are read, and
+//! the later one counts. If one file is missing or damaged, the node uses the other. If both are, it runs on without knowing its peers'
+//! disks; the peers still check one another.
 //!
-//! A start is remembered durably before anything that the peer says counts; how far its log is durable, every few seconds. Files are
-//! written on a thread that may block.
+//! The node persists a peer's start before it accepts the peer's messages, and the peer's durable log position every few seconds. It writes
+//! the files on a thread that may block.
 
 use concur_peers::{DiskSeen, DiskStart};
 use concur_store::dir::{read_checked, write_checked, write_whole};
@@ -68,7 +68,7 @@ impl Memory {
         }
     }
 
-    /// Makes everything durable that the files do not say. Where the disk refuses, what is in memory counts until this node stops.
+    /// Persists what the files lack. If the write fails, the node relies on its memory until it stops.
     pub(crate) async fn keep(self: &Arc<Self>) {
         let memory = self.clone();
         let kept = tokio::task::spawn_blocking(move || memory.write()).await;

@@ -168,7 +168,7 @@ impl Outbox {
         }
     }
 
-    /// There is no connection: what waits is lost.
+    /// Marks the peer unreachable and drops the queued envelopes.
     pub(super) fn disconnect(&self) {
         let mut queues = self.queues();
         (queues.stream, queues.unreachable) = (0, true);
