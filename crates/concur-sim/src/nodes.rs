@@ -1,5 +1,5 @@
-//! How a node is driven, as the real one is: this file starts its process and ends it, the others do what it does meanwhile. One process drives
-//! the replicas of all groups on one log, which is the real one, over a disk in memory; only time is made up.
+//! Drives a simulated node like a real one: this file starts and stops its process, and the submodules run it. One process drives the
+//! replicas of all groups on one log, which is the real one, over a disk in memory; only time is simulated.
 
 mod disk;
 mod messages;
@@ -38,15 +38,15 @@ impl World<'_> {
         let node = &mut self.nodes[index];
         let Some(mut disk) = node.disk.take() else { return Ok(()) };
         if node.flipped == Some(Fault::FlippedState) {
-            // The engine looks at the checksums of all that it holds when it opens; that it finds what changed is its own examination.
+            // The real engine verifies all its checksums when it opens. Its own tests show that it detects damage.
             return self.refuse_disk(index, "the state is damaged");
         }
         if node.flipped == Some(Fault::LostState) {
-            // The data directory says that there was a state; so does a log that was shortened. Both are tested with it.
+            // A real node notices the loss from its data directory or from a truncated log. Both have their own tests.
             return self.refuse_disk(index, "the state is gone");
         }
         node.keep_honest(&mut disk);
-        // Nobody puts an older program on what a raised group has stored.
+        // The operator never starts a program below the feature level of a group.
         let raised = self.groups.iter().map(|group| group.roster.newest().level).max();
         node.level = node.level.max(raised.unwrap_or_default());
         node.boot += 1;
@@ -88,7 +88,7 @@ impl World<'_> {
 
     /// The replicas of all groups that the machine is in come up from what is durable of them.
     fn start_replicas(&mut self, index: usize, log: Log<MemDisk>, mut records: BTreeMap<GroupId, Vec<Bytes>>) -> Result<(), Violation> {
-        // What was logged before counts too: a node that restarts often must come to a checkpoint all the same.
+        // Earlier records count too, so that a node that restarts often still reaches a checkpoint.
         let checkpoint_at = log.oldest_need().map_or(log.written(), |(_, at)| at).0;
         let mut process = Process::new(log, self.groups.len(), self.now, self.nodes[index].clock.read(self.now));
         let mut outs = Vec::new();
@@ -114,7 +114,7 @@ impl World<'_> {
         self.end_turn(index)
     }
 
-    /// A group's replica comes up on a machine that runs for others already.
+    /// Starts a group's replica in a process that already runs other groups.
     pub(crate) fn start_beside(&mut self, group: usize, index: usize) -> Result<(), Violation> {
         let Some(process) = &self.nodes[index].process else { return Ok(()) };
         let (written, mut out) = (process.log.written().0, Output::default());
@@ -155,13 +155,13 @@ impl World<'_> {
         Ok(Some(Running::new(replica, stored, records_bytes, checkpoint_at)))
     }
 
-    /// What a replica holds is what was executed.
+    /// Checks that a replica's state matches the applied history.
     pub(crate) fn check_chains(&self, group: usize, index: usize) -> Result<(), Violation> {
         let Some(running) = self.nodes[index].running(group) else { return Ok(()) };
         self.groups[group].ledger.check_chains(ReplicaId(index as u8), running.replica.machine().chains())
     }
 
-    /// Nothing that was durable fell back: not the epoch, and in it not the ballot.
+    /// Checks that neither the durable epoch nor the ballot within it went back.
     fn check_persisted(&self, group: usize, index: usize, running: &Running) -> Result<(), Violation> {
         let node = &self.nodes[index];
         let floor = node.locals[group].ballot;
@@ -203,7 +203,7 @@ impl World<'_> {
         let local = &mut node.locals[group];
         let id = local.id.filter(|_| local.may_start)?;
         if local.joins && local.image.is_empty() {
-            // Whoever starts it knows who is in.
+            // The operator who starts it knows the membership.
             local.home = roster.newest_with(id)?.clone();
         }
         let (tuning, home) = (&schedule.tuning, local.home.clone());
@@ -219,7 +219,7 @@ impl World<'_> {
             message_bytes_max: tuning.message_bytes_max,
             retained_bytes_max: tuning.retained_bytes_max,
         };
-        // A copy names nothing as the disk did that it is a copy of.
+        // A copy of a disk must not reuse the ids that the original issued.
         let run = if node.shunned { 1 << 31 | node.boot } else { node.life.run };
         let boot = BootCount(node.life.incarnation << 32 | run);
         let mut settings = Settings::new(Arc::new(config), strategy, boot);
@@ -252,7 +252,7 @@ impl World<'_> {
         self.nodes[node].boot == boot && self.nodes[node].process.is_some()
     }
 
-    /// The process dies of its disk; it is started again a little later.
+    /// A disk error kills the process; it restarts a little later.
     pub(crate) fn die(&mut self, index: usize, why: &str) {
         self.note_world(index, || format!("stops: {why}"));
         self.stop_process(index);
@@ -286,7 +286,7 @@ impl World<'_> {
         }
     }
 
-    /// The world looks at a node.
+    /// Inspects each replica of a node.
     pub(crate) fn look_at(&mut self, index: usize) -> Result<(), Violation> {
         let mut groups = 0..self.groups.len();
         groups.try_for_each(|group| self.look_at_replica(group, index).map_err(|violation| self.named(group, violation)))
@@ -321,7 +321,7 @@ fn order(drawn: &Group) -> Ordering {
     }
 }
 
-/// Messages for people.
+/// Describes a message in readable form.
 pub(crate) fn describe(roster: &Roster, bytes: &Bytes) -> String {
     use concur_network::{Body, Envelope};
     match Envelope::decode(bytes) {

@@ -1,9 +1,7 @@
-//! A client that watches every key: it hears of each revision once, in order, and each time of what was executed, on whichever nodes
-//! it is served, one after the other.
+//! A client that watches every key. It must see each revision once, in order and as applied, even as it moves from node to node.
 //!
-//! A node serves it what it has executed since, out of the store's history, as the server does with whoever comes from elsewhere. It
-//! stays until the node's process is gone or clients are cut off from it. How changes are handed to a million watchers is the
-//! server's own examination.
+//! A node serves it from the store's history, as the server does for a watcher that reconnects. The watcher stays until the node's process
+//! ends or clients are cut off from it. The server's own tests cover the fan-out to many watchers.
 
 use crate::checkers::ledger::Violation;
 use crate::checkers::witness::hash_of;
@@ -13,7 +11,7 @@ use concur_core::ReplicaId;
 use concur_kv::{Ordering, Revision};
 
 impl World<'_> {
-    /// A node took a step: the watcher is served if it is there, or comes if it is nowhere.
+    /// After a node's step, serves the watcher if it is connected there, or connects it if it has no node.
     pub(crate) fn serve_watcher(&mut self, group: usize, index: usize) -> Result<(), Violation> {
         // Ordered per key there is no history.
         if self.groups[group].drawn.ordering != Ordering::Total {
@@ -33,7 +31,7 @@ impl World<'_> {
         !self.links.is_client_cut(node) && !self.nodes[node].shunned
     }
 
-    /// The watcher hears what a node has executed and it has not heard of.
+    /// Sends the watcher the revisions that a node has applied and the watcher has not seen.
     fn hear(&mut self, group: usize, index: usize) -> Result<(), Violation> {
         let Group { watcher, ledger, .. } = &mut self.groups[group];
         let Some(running) = self.nodes[index].running(group) else { return Ok(()) };
@@ -76,7 +74,7 @@ impl World<'_> {
         Err(Violation::new("watch", message))
     }
 
-    /// What a replica says that a revision changed is what the first to execute it said.
+    /// Checks that a revision's changes match those on the first replica that applied it.
     pub(crate) fn changed(&mut self, group: usize, index: usize, changes: &[(Revision, u64)]) -> Result<(), Violation> {
         if self.groups[group].drawn.ordering != Ordering::Total {
             return Ok(());

@@ -1,10 +1,10 @@
-//! The state machine as a witness: it does what the store does, and notes what was executed and what was read where.
+//! The state machine as a witness: it does what the store does, and notes what was applied and what was read where.
 //!
-//! Commands that interfere form chains: ordered totally, one chain of all commands; ordered per key, a chain for each key of the
-//! commands that write it. A chain is a count and a hash over its commands and their replies, kept in the durable image like the
-//! rest of the state. So two replicas that executed interfering commands in different orders, or one of which skipped, repeated or
-//! answered differently, give themselves away at the first command, whether they executed it, replayed it from their logs or
-//! were handed it as state; and a read knows exactly which commands it saw.
+//! Commands that conflict form chains: ordered totally, one chain of all commands; ordered per key, a chain for each key of the commands
+//! that write it. A chain is a count and a hash over its commands and their replies, kept in the durable image like the rest of the state.
+//! So two replicas that applied conflicting commands in different orders, or one of which skipped, repeated or answered differently, give
+//! themselves away at the first command, whether they applied it, replayed it from their logs or got it in a snapshot; and a read knows
+//! exactly which commands it saw.
 
 use bytes::Bytes;
 use concur_core::{At, Change, Corrupt, Footprint, StateMachine, StoredImage, Wire};
@@ -16,17 +16,17 @@ use std::sync::Arc;
 /// A chain: 0 if ordered totally; a key's number if ordered per key.
 pub(crate) type ChainId = u8;
 
-/// How far a chain has come.
+/// A chain's length and hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Chain {
     pub(crate) count: u64,
     pub(crate) hash: u64,
 }
 
-/// One command that was executed.
+/// One command that was applied.
 #[derive(Debug, Clone)]
 pub(crate) struct Applied {
-    /// The chains that it extended, as they stand behind it.
+    /// The chains that it extended, as they stand after it.
     pub(crate) chains: Vec<(ChainId, Chain)>,
     pub(crate) body: Bytes,
     pub(crate) reply: Bytes,
@@ -35,7 +35,7 @@ pub(crate) struct Applied {
     pub(crate) changes: Vec<(Revision, u64)>,
 }
 
-/// One query that was answered, and how far each chain had come.
+/// One query that was answered, and each chain's length at that time.
 #[derive(Debug, Clone)]
 pub(crate) struct Looked {
     pub(crate) query: Bytes,
@@ -56,7 +56,7 @@ pub(crate) struct Witness {
     keys: u8,
     chains: BTreeMap<ChainId, Chain>,
     dirty: Vec<ChainId>,
-    /// Reports everything and not what changed, as a machine does that leaves `changes` as it is.
+    /// Reports everything and not what changed, as a machine does that keeps the default `changes`.
     everything: bool,
     notes: RefCell<Notes>,
 }
@@ -98,7 +98,7 @@ impl Witness {
         Self { kv, keys, chains: BTreeMap::new(), dirty: Vec::new(), everything, notes: RefCell::default() }
     }
 
-    /// What was noted since the last call is moved behind `into`.
+    /// Appends the notes since the last call to `into`.
     pub(crate) fn take_notes(&self, into: &mut Notes) {
         let mut notes = self.notes.borrow_mut();
         into.applied.append(&mut notes.applied);
@@ -110,7 +110,7 @@ impl Witness {
         &self.kv
     }
 
-    /// How far the chains have come.
+    /// The current state of each chain.
     pub(crate) fn chains(&self) -> &BTreeMap<ChainId, Chain> {
         &self.chains
     }

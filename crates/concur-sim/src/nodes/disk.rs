@@ -1,4 +1,4 @@
-//! What a node writes: the records of all groups to one log, one sync at a time for all that waits, and what was executed to one engine, off
+//! What a node writes: the records of all groups to one log, one sync at a time for all that waits, and what was applied to one engine, off
 //! the reply path.
 
 use crate::checkers::ledger::Violation;
@@ -13,9 +13,9 @@ use concur_replica::{Event, Output, Settings, ViewAsk, ViewPart};
 use concur_store::log::{LogError, SECTOR};
 use std::time::Duration;
 
-/// When a write is tried again that found the disk full.
+/// The delay before retrying a write that found the disk full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
-/// No job of a slow engine takes more election timeouts.
+/// The longest job of a slow engine, in election timeouts.
 const SLOW_ELECTIONS_MAX: u32 = 8;
 /// Of a million reads of a view, so many find it gone.
 const LOST_VIEWS: u32 = 20_000;
@@ -37,7 +37,7 @@ impl World<'_> {
         // A write of one sector cannot tear: most of these power losses wait for a longer one.
         let strikes = process.log.pending_bytes() > SECTOR || self.rng.chance(150_000);
         let written = process.log.write();
-        // It may have lied about a part of it, and fail in the next.
+        // The disk may have lied about one part of the write and failed in the next.
         if let Some(Lie { fault, from: told @ None }) = &mut node.lie
             && process.log.disk().has_lied()
         {
@@ -120,7 +120,7 @@ impl World<'_> {
         if process.log.pending_bytes() == 0 {
             (0..self.groups.len()).try_for_each(|group| self.check_ballot(group, index))?;
         }
-        // What waited is on its way before what was waited for goes out: the disk is never idle.
+        // Start the next write before releasing the messages that waited for this one, so the disk is never idle.
         self.write(index)?;
         self.chase_synced(index);
         for (group, through) in durable {
@@ -188,7 +188,7 @@ impl World<'_> {
         let (least, most) = self.schedule.tuning.engine;
         let (boot, factor) = (node.boot, node.engine_factor);
         let took = Duration::from_nanos(self.rng.between(least.as_nanos() as u64, most.as_nanos() as u64));
-        // What a slow engine is at may outlast the fault, but not liveness's patience.
+        // A slow engine's job may outlast the fault, but not the timeout of the liveness check.
         let took = (took * factor).min(took.max(self.schedule.tuning.election * SLOW_ELECTIONS_MAX));
         self.after(took, Thing::Stored { node: index, boot });
     }
@@ -205,7 +205,7 @@ impl World<'_> {
         self.offer(group, index, Event::Stored(frontier))
     }
 
-    /// Has read what a replica wants of its engine's state.
+    /// Schedules the reads of engine views that a replica asked for.
     pub(crate) fn read(&mut self, group: usize, index: usize, asks: &mut Vec<ViewAsk>) {
         for ask in asks.drain(..) {
             let (ViewAsk::Open(view) | ViewAsk::Next(view)) = ask;
@@ -216,7 +216,7 @@ impl World<'_> {
             let node = &self.nodes[index];
             let (boot, factor) = (node.boot, node.engine_factor);
             let took = if ask == ViewAsk::Open(view) {
-                // It is opened once the engine has what was executed.
+                // It is opened once the engine has what was applied.
                 let waits = node.process.as_ref().map_or(0, |process| process.engine.len() as u32);
                 Duration::from_nanos(self.rng.between(least.as_nanos() as u64, most.as_nanos() as u64)) * (1 + waits) * factor
             } else {
@@ -227,7 +227,7 @@ impl World<'_> {
         }
     }
 
-    /// The state as it stands once the engine has all that was executed so far.
+    /// The state as it stands once the engine has all that was applied so far.
     fn open_view(&mut self, group: usize, index: usize, view: u64) {
         let running = self.nodes[index].running_mut(group).expect("only a running replica reads");
         running.views.retain(|&view, _| running.replica.needs_view(view));
@@ -241,7 +241,7 @@ impl World<'_> {
         running.views.insert(view, image.into_iter().collect());
     }
 
-    /// A part of a view was read; now and then the engine has let go of it.
+    /// A part of a view was read; now and then the engine has dropped the view.
     pub(crate) fn viewed(&mut self, group: usize, index: usize, boot: u64, view: u64) -> Result<(), Violation> {
         if !self.is_running(index, boot) {
             return Ok(());
@@ -263,8 +263,8 @@ impl World<'_> {
 }
 
 impl Process {
-    /// The group whose records a checkpoint is to replace, if the log has grown by enough since its last: of several the one that waits longest for
-    /// its turn, or large checkpoints of some would keep the others from theirs. Whoever logged most waits least.
+    /// The group whose records a checkpoint is to replace, if the log has grown by enough since its last: of several the one that waits
+    /// longest for its turn, or large checkpoints of some would keep the others from theirs. The group that logged most waits least.
     fn checkpoint_due(&self, checkpoint_bytes: u64) -> Option<(usize, &'static str)> {
         let written = self.log.written().0;
         let (busiest, _) = self.running().max_by_key(|(_, running)| running.logged_bytes)?;

@@ -1,4 +1,4 @@
-//! What a machine has of one group: what is durable of it, and while a process runs, the replica that it drives.
+//! One group on one machine: its durable state and, while a process runs, its replica.
 
 use crate::checkers::witness::Witness;
 use crate::world::stored::Stored;
@@ -23,9 +23,9 @@ pub(crate) struct Local {
     pub(crate) image: Image,
     /// The last epoch whose beginning the engine holds.
     pub(crate) entered: Epoch,
-    /// What its vote had made durable.
+    /// The epoch and ballot that its voter made durable.
     pub(crate) ballot: (Epoch, u64),
-    /// The disk was lost, and the member does not vote yet in this life of it.
+    /// The disk was lost, and the member does not vote yet with the new incarnation.
     pub(crate) mending: bool,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Local {
 pub(crate) type Image = BTreeMap<Bytes, Bytes>;
 
 impl Local {
-    /// Of a machine that begins the group under this number, or stands by.
+    /// The state of a machine that founds the group under this id, or stands by.
     pub(crate) fn new(id: Option<ReplicaId>, home: Arc<Configuration>) -> Self {
         Self {
             id,
@@ -53,7 +53,7 @@ impl Local {
         (self.joins, self.entered, self.ballot) = (true, Epoch(0), (Epoch(0), 0));
     }
 
-    /// The machine has nothing to do with the group.
+    /// Takes the machine out of the group.
     pub(crate) fn leave(&mut self) {
         (self.id, self.may_start, self.mending) = (None, false, false);
     }
@@ -70,7 +70,7 @@ pub(crate) struct Running {
     /// Where its last checkpoint begins in the log, and how much it logged since.
     pub(crate) checkpoint_at: u64,
     pub(crate) logged_bytes: u64,
-    /// How large the last three are: what was kept then may have been forgotten since, and the one before the last goes when the
+    /// The sizes of the last three checkpoints: what was kept then may have been truncated since, and the one before the last goes when the
     /// next write is durable.
     pub(crate) checkpoints_bytes: [u64; 3],
     /// What is left of the views that are read.
@@ -82,11 +82,11 @@ pub(crate) struct Running {
     /// Requests that wait for a reply.
     pub(crate) tokens: BTreeMap<u64, Asked>,
     pub(crate) token_next: u64,
-    /// The epoch in which it executes.
+    /// The epoch whose decisions it applies.
     pub(crate) epoch: Epoch,
     /// The protocol of its epoch as its last step left it; `None` before the first.
     pub(crate) voted_by: Option<&'static str>,
-    /// In which life each peer last said which feature level it knows.
+    /// In which incarnation and run each peer last said which feature level it knows.
     pub(crate) heard: BTreeMap<ReplicaId, (u64, u64)>,
 }
 
@@ -139,7 +139,7 @@ impl std::fmt::Debug for Running {
 pub(crate) enum Asker {
     /// A client.
     Client(usize),
-    /// The operator, for the how manieth of the things that it cares for.
+    /// The operator, with the index of its task.
     Operator(usize),
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Does it to an image.
+    /// Applies the job to an image.
     pub(crate) fn apply(self, image: &mut Image) {
         if self.replace {
             image.clear();

@@ -8,7 +8,7 @@ use concur_peers::{DiskSeen, DiskStart};
 use concur_store::log::{Log, MemDisk};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A group that logs less than another is checkpointed once the log has grown by so many times what the other waits for.
+/// A group that logs less than another gets a checkpoint once the log has grown by this many checkpoint intervals.
 pub(crate) const QUIET_CHECKPOINTS: u64 = 4;
 
 /// A machine, up or down.
@@ -21,13 +21,13 @@ pub(crate) struct Node {
     pub(crate) disk: Option<MemDisk>,
     /// How often it was started.
     pub(crate) boot: u64,
-    /// Which life of its disk this is, and which start in it.
+    /// Its disk's incarnation, and the start within it.
     pub(crate) life: Life,
     /// Where its log ended when it was started.
     pub(crate) log_end: u64,
-    /// What it remembers of other machines' disks; part of its own.
+    /// What it remembers of other machines' disks; stored on its own disk.
     pub(crate) met: BTreeMap<usize, DiskSeen>,
-    /// Its disk is an old copy: its peers have nothing to do with it.
+    /// Its disk is an old copy: its peers refuse it.
     pub(crate) shunned: bool,
     /// A copy of all that is durable, to be put back later.
     pub(crate) copy: Option<Box<Copied>>,
@@ -70,7 +70,7 @@ pub(crate) struct Lie {
     pub(crate) from: Option<u64>,
 }
 
-/// A life of a disk, and a start in it; later ones are greater.
+/// A disk's incarnation, and a start in it; later ones are greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Life {
     pub(crate) incarnation: u64,
@@ -118,7 +118,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// One that opened its log, and has no replica yet.
+    /// A process that opened its log, and has no replica yet.
     pub(crate) fn new(log: Log<MemDisk>, groups: usize, now: Time, local: Time) -> Self {
         Self {
             replicas: (0..groups).map(|_| None).collect(),
@@ -193,7 +193,7 @@ impl Node {
         self.process.as_mut()?.replicas[group].as_mut()
     }
 
-    /// What it says of its disk to whom it meets. Each start has a number of its own.
+    /// What it tells peers of its disk. Each start has a number of its own.
     pub(crate) fn disk_start(&self) -> DiskStart {
         DiskStart { incarnation: self.life.incarnation, boot: self.life.run, run: self.boot, log_end: Some(self.log_end) }
     }
@@ -207,18 +207,17 @@ impl Node {
         }
     }
 
-    /// Whether something was lost of what it promised to any group.
+    /// Whether it lost promises made to any group.
     pub(crate) fn is_hurt(&self) -> bool {
         (0..self.locals.len()).any(|group| self.is_hurt_in(group))
     }
 
-    /// Whether something was lost of what it promised to a group: there it must not vote as it is.
+    /// Whether it lost promises made to this group. If so, it must not vote there with this disk.
     pub(crate) fn is_hurt_in(&self, group: usize) -> bool {
         self.flipped.is_some() || self.lie.is_some() || self.damaged || self.shunned || self.locals[group].mending
     }
 
-    /// Before it starts: what it lied about last, and no later write attests, the disk has told the truth about. A fault that was
-    /// still to come is forgotten.
+    /// Before a start, undoes the disk's last lie unless a later write attests it, and cancels a lie that is still pending.
     pub(crate) fn keep_honest(&mut self, disk: &mut MemDisk) {
         let Some(Lie { from, .. }) = self.lie else { return };
         if from.is_none_or(|from| self.attested <= from) {
@@ -227,7 +226,7 @@ impl Node {
         }
     }
 
-    /// Everything that was on its disk is gone: another life begins.
+    /// Erases the disk and begins a new incarnation.
     pub(crate) fn wipe(&mut self, incarnation: u64) {
         self.disk = Some(MemDisk::default());
         self.locals.iter_mut().for_each(Local::wipe);
@@ -238,7 +237,7 @@ impl Node {
         (self.crash_at, self.copy) = (None, None);
     }
 
-    /// The engine finished a job: what it holds of that group is durable up to the frontier that is answered.
+    /// Completes a job of the engine. Returns the frontier up to which the group's state is durable.
     pub(crate) fn keep(&mut self, job: Job) -> Frontier {
         let local = &mut self.locals[job.group];
         local.entered = local.entered.max(job.frontier.epoch);

@@ -166,7 +166,7 @@ impl<P: Protocol> Cores<P> {
             let Value::Batch(batch) = next.value else { continue };
             let chain = self.nodes[node].chains.entry(key_of(&batch)).or_default();
             if chain.contains(&batch.id) {
-                continue; // Proposed twice, executed once.
+                continue; // Proposed twice, applied once.
             }
             chain.push(batch.id);
             let known = self.chains.entry(key_of(&batch)).or_default();
