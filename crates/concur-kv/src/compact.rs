@@ -71,7 +71,10 @@ impl Store {
         for _ in 0..changes_max {
             let Some((revision, sub)) = self.cursor else { return };
             if revision < self.log_start && self.reread.is_empty() {
-                self.reread = self.reread(revision);
+                self.reread = match self.outlines.first_key_value() {
+                    Some((&first, outline)) if first == revision => [outline.clone()].into(),
+                    later => self.reread(revision, later.map_or(self.log_start, |(&first, _)| first)),
+                };
             }
             let records = self.reread.front().or(self.log.front()).map_or(&[][..], |changes| changes.records());
             // A second compaction begins this revision again. What the first has removed of it is missing after a restart, and must count as
@@ -81,6 +84,7 @@ impl Store {
                 self.cursor = Some((revision, record.version_of().1 + 1));
                 self.remove_before(&record);
             } else if revision < self.compacted {
+                self.outlines.remove(&revision);
                 if self.reread.pop_front().is_none() {
                     self.log.pop_front();
                     self.log_start = revision.next();

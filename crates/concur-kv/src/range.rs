@@ -7,7 +7,6 @@ use crate::reply::RangeAnswer;
 use crate::store::{Found, Store};
 use crate::{KeyValue, Kv, KvError, LeaseId, Ordering, Revision, StoredValue};
 use bytes::Bytes;
-use std::cmp::Reverse;
 
 /// How many bytes of a [`LazyRange`] are read from the disk at once.
 const EAGER_BYTES: usize = 64 << 10;
@@ -99,7 +98,7 @@ impl Kv {
             count = found.len();
             found.retain(|(_, version)| query.passes(version));
         }
-        query.sort(&self.store, &mut found);
+        query.sort(&self.store, &mut found, limit.saturating_add(1));
         let more = found.len() > limit;
         found.truncate(limit);
         self.fill(query, found, more, count as u64, eager_bytes)
@@ -158,21 +157,30 @@ impl RangeQuery {
     }
 
     // A target other than the key with no order means ascending. Equal ones stay in key order.
-    fn sort(&self, store: &Store, found: &mut [Found<'_>]) {
-        match self.sort_target {
-            SortTarget::Key if self.sort_order == SortOrder::Descend => found.reverse(),
-            SortTarget::Key => {}
-            SortTarget::Version => self.sort_by(found, |(_, version)| version.version),
-            SortTarget::Create => self.sort_by(found, |(_, version)| version.create.0),
-            SortTarget::Mod => self.sort_by(found, |(_, version)| version.revision.0),
-            SortTarget::Value => self.sort_by(found, |found| store.record(found).key_value().value),
-        }
+    fn sort(&self, store: &Store, found: &mut Vec<Found<'_>>, wanted: usize) {
+        let number: fn(&Version) -> i64 = match self.sort_target {
+            SortTarget::Key if self.sort_order == SortOrder::Descend => return found.reverse(),
+            SortTarget::Key => return,
+            SortTarget::Value => return self.sort_by_value(store, found, wanted),
+            SortTarget::Version => |version| version.version,
+            SortTarget::Create => |version| version.create.0,
+            SortTarget::Mod => |version| version.revision.0,
+        };
+        found.sort_by(|(_, a), (_, b)| self.directed(number(a).cmp(&number(b))));
     }
 
-    fn sort_by<K: Ord>(&self, found: &mut [Found<'_>], target: impl Fn(Found<'_>) -> K) {
-        match self.sort_order {
-            SortOrder::Descend => found.sort_by_cached_key(|found| Reverse(target(*found))),
-            SortOrder::None | SortOrder::Ascend => found.sort_by_cached_key(|found| target(*found)),
+    /// Leaves the first `wanted`, and holds the values of twice as many at most.
+    fn sort_by_value(&self, store: &Store, found: &mut Vec<Found<'_>>, wanted: usize) {
+        let mut first = Vec::new();
+        for more in found.chunks(wanted) {
+            first.extend(more.iter().map(|&found| (store.record(found).key_value().value, found)));
+            first.sort_by(|(a, _), (b, _)| self.directed(a.cmp(b)));
+            first.truncate(wanted);
         }
+        *found = first.into_iter().map(|(_, found)| found).collect();
+    }
+
+    fn directed(&self, ascending: std::cmp::Ordering) -> std::cmp::Ordering {
+        if self.sort_order == SortOrder::Descend { ascending.reverse() } else { ascending }
     }
 }

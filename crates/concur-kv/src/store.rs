@@ -15,11 +15,13 @@ use crate::record::{RECORD, View, image_key};
 use crate::values::{Values, verify};
 use crate::{LeaseId, Ordering, Record, Revision};
 use concur_core::{Corrupt, StateLost};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::OnceLock;
 
 /// About how much of the log is read from the stored image at once.
 const REREAD_BYTES: usize = 128 << 10;
+/// From this average size of its records on, a revision leaves an outline in memory.
+const OUTLINED_BYTES: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Store {
@@ -39,6 +41,9 @@ pub(crate) struct Store {
     pub(crate) log_start: Revision,
     /// The log from the cursor on, where that is before `log_start`.
     pub(crate) reread: VecDeque<Changes>,
+    /// The changes of some revisions before `log_start`, without their values. A command compacts a fixed number of changes, and could not
+    /// read as many large values in time.
+    pub(crate) outlines: BTreeMap<Revision, Changes>,
     /// The log before `log_start`, in blocks, as far as [`Kv::history`](crate::Kv::history) has lent it out since the last command.
     pub(crate) lent: OnceLock<Vec<OnceLock<Vec<Changes>>>>,
     /// What was written since [`Store::begin`].
@@ -87,6 +92,14 @@ impl Changes {
             Self::Many(records) => records,
         }
     }
+
+    fn is_large(&self) -> bool {
+        self.records().iter().map(|record| record.bytes().len()).sum::<usize>() > OUTLINED_BYTES * self.records().len()
+    }
+
+    fn outline(&self, scratch: &mut Vec<u8>) -> Self {
+        Self::new(&self.records().iter().map(|record| Record::new(View { value: &[], ..record.view() }, scratch)).collect::<Vec<_>>())
+    }
 }
 
 impl Store {
@@ -106,6 +119,7 @@ impl Store {
             log: VecDeque::new(),
             log_start: Revision::EMPTY.next(),
             reread: VecDeque::new(),
+            outlines: BTreeMap::new(),
             lent: OnceLock::new(),
             written: Vec::new(),
             open: 0,
@@ -243,19 +257,25 @@ impl Store {
         while let Some(revision) = self.values.evict() {
             self.lent.take();
             // Of that revision itself a snapshot that is being installed may hold only a part.
-            while self.log_start < revision && self.log.pop_front().is_some() {
+            while self.log_start < revision
+                && let Some(changes) = self.log.pop_front()
+            {
+                // Reading a revision ends at the first record of the next.
+                if changes.is_large() || self.log.front().is_some_and(Changes::is_large) {
+                    self.outlines.insert(self.log_start, changes.outline(&mut self.scratch));
+                }
                 self.log_start = self.log_start.next();
             }
         }
     }
 
-    /// The log from a revision before `log_start` on, out of the stored image: one revision at least.
-    pub(crate) fn reread(&self, from: Revision) -> VecDeque<Changes> {
-        self.try_reread(from).unwrap_or_else(|why| StateLost(why).stop())
+    /// The log from a revision on, out of the stored image: one revision at least, and none from `end` on, which is at most `log_start`.
+    pub(crate) fn reread(&self, from: Revision, end: Revision) -> VecDeque<Changes> {
+        self.try_reread(from, end).unwrap_or_else(|why| StateLost(why).stop())
     }
 
-    fn try_reread(&self, from: Revision) -> Result<VecDeque<Changes>, Corrupt> {
-        let (mut read, mut bytes, mut last, mut end) = (Vec::new(), 0, from, self.log_start);
+    fn try_reread(&self, from: Revision, mut end: Revision) -> Result<VecDeque<Changes>, Corrupt> {
+        let (mut read, mut bytes, mut last) = (Vec::new(), 0, from);
         self.values.image().scan(&image_key(Ordering::Total, &[], (from, 0)), &mut |key, value| {
             if key.first() != Some(&RECORD) {
                 return false;

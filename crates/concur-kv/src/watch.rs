@@ -69,7 +69,7 @@ impl Store {
                 return (revision, records.into());
             }
             if read.is_empty() {
-                read = self.reread(revision);
+                read = self.reread(revision, self.log_start);
             }
             (revision, read.pop_front().expect("one revision at least is read").records().to_vec().into())
         })

@@ -14,6 +14,7 @@ use support::*;
 struct Engine {
     entries: Mutex<BTreeMap<Bytes, Bytes>>,
     cache_bytes_max: usize,
+    scanned_bytes: Mutex<usize>,
 }
 
 impl Engine {
@@ -32,7 +33,10 @@ impl StoredImage for Engine {
     }
 
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
-        self.entries.lock().unwrap().range(Bytes::copy_from_slice(from)..).all(|(key, value)| visit(key, value));
+        self.entries.lock().unwrap().range(Bytes::copy_from_slice(from)..).all(|(key, value)| {
+            *self.scanned_bytes.lock().unwrap() += value.len();
+            visit(key, value)
+        });
         Ok(())
     }
 
@@ -117,6 +121,20 @@ fn compaction_during_another_keeps_keys_that_were_created_again() {
     for kv in &all {
         assert_eq!((kv.compacted(), kv.get(b"k00000").map(|found| found.value)), (Revision(3005), Some(bytes("again"))));
     }
+}
+
+#[test]
+fn compaction_does_not_read_large_values() {
+    let mut hot = Kv::new(Config::default());
+    let (mut cold, engine) = installed(&hot, 0);
+    let puts = (0..300).map(|n| Command::Put(put(&format!("k{}", n % 7), &"v".repeat(if n % 4 == 0 { 50_000 } else { 5 }))));
+    for command in puts.chain([98, 99, 100, 101, 290].map(|revision| Command::Compact { revision: Revision(revision) })) {
+        assert_eq!(cold.execute(&command, 0), hot.execute(&command, 0));
+        assert_eq!(cold.digest(), hot.digest());
+        engine.write(cold.changes());
+    }
+    assert!((1..50_000).contains(&*engine.scanned_bytes.lock().unwrap()));
+    assert_same(&cold, &hot);
 }
 
 #[test]

@@ -337,7 +337,10 @@ impl<M: StateMachine> Driver<M> {
             let collected = group.out.fetched.drain(..).try_for_each(|part| behind.collect(id, part, replica));
             let installed = collected.and_then(|()| install.map_or(Ok(()), |install| behind.install(id, install, replica)));
             let installed = installed.and_then(|()| if replica.is_fetching() { Ok(()) } else { behind.collect_no_more(id) });
-            replica.hold_fetch(behind.has_enough());
+            replica.hold_fetch(behind.has_enough() || self.engine_failed.is_some());
+            if let (Some(why), Some(bulk)) = (&self.engine_failed, &bulk) {
+                self.room.hold_in_memory(bulk, why)?;
+            }
             let urgent = bulk.as_ref().is_some_and(|bulk| bulk.urgent);
             let written = installed.and_then(|()| bulk.map_or(Ok(()), |bulk| self.parts.behind.write(id, bulk)));
             let written = written.and_then(|()| if urgent { self.parts.behind.sync() } else { Ok(()) });
@@ -401,7 +404,7 @@ impl<M: StateMachine> Driver<M> {
             if let Err(error) = self.parts.behind.flush() {
                 self.engine_gone(&error);
             }
-            let has_enough = self.parts.behind.has_enough();
+            let has_enough = self.parts.behind.has_enough() || self.engine_failed.is_some();
             self.parts.groups.iter_mut().for_each(|group| group.local.replica.hold_fetch(has_enough));
             if self.parts.log.is_checkpointing() {
                 self.persist()?;

@@ -48,6 +48,8 @@ struct Shared {
     writing: Mutex<File>,
     /// Whether somebody waits.
     hurried: AtomicBool,
+    /// Whether the file was resized and not synced since. redb lets readers wait for both.
+    resized: AtomicBool,
     /// Whether a thread writes in the background.
     relieving: AtomicBool,
     /// The longest sync since it was asked for last, in nanoseconds; 0: there was none.
@@ -73,6 +75,7 @@ impl PacedFile {
             collected: Mutex::new(Collected { pages: BTreeMap::new(), bytes, file_bytes: bytes }),
             writing: Mutex::new(file),
             hurried: AtomicBool::new(true),
+            resized: AtomicBool::new(false),
             relieving: AtomicBool::new(false),
             slowest_ns: AtomicU64::new(0),
             failure: OnceLock::new(),
@@ -121,12 +124,13 @@ impl PacedFile {
     /// Makes everything durable, or gives the file up.
     fn flush(&self) {
         self.write_down_to(0);
+        self.0.resized.store(false, Ordering::Relaxed);
     }
 
     fn write_down_to(&self, left_bytes: usize) {
         let file = lock(&self.0.writing);
         while self.failure().is_none() {
-            let hurried = self.0.hurried.load(Ordering::Relaxed);
+            let hurried = self.0.hurried.load(Ordering::Relaxed) || self.0.resized.load(Ordering::Relaxed);
             match self.step(if hurried { HURRIED_STEP_BYTES } else { STEP_BYTES }, &file) {
                 Err(error) => self.fail(error),
                 Ok(_) if self.collected_bytes() <= left_bytes => return,
@@ -182,6 +186,7 @@ impl StorageBackend for PacedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.resized.store(true, Ordering::Relaxed);
         let _writing = lock(&self.0.writing);
         let is_set = self.failure().is_none() && self.0.file.set_len(len).map_err(|error| self.fail(error)).is_ok();
         let mut collected = lock(&self.0.collected);
@@ -212,7 +217,7 @@ impl StorageBackend for PacedFile {
             pages = collected.pages.len();
         }
         if pages * PAGE_BYTES >= COLLECTED_BYTES_MAX {
-            self.flush();
+            self.write_down_to(COLLECTED_BYTES_MAX - STEP_BYTES);
         }
         Ok(())
     }

@@ -9,9 +9,10 @@
 //! again at once, and the start of an epoch with it.
 
 use super::group::Wanted;
-use super::state::{Driver, PAUSE};
+use super::state::{Driver, PAUSE, Room};
 use crate::node::error::NodeError;
 use concur_core::StateMachine;
+use concur_replica::Bulk;
 use concur_store::engine::{EngineCommand, EngineError};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const FREED_BYTES: u64 = 4 << 20;
 /// The free space that an engine needs to take more writes after it ran out of room.
 const ENGINE_BYTES_MIN: u64 = 24 << 20;
+/// How many bytes of changes a node holds in memory for a stalled engine. Then it stops.
+const STALLED_BYTES_MAX: usize = 512 << 20;
+
+impl Room {
+    /// Counts changes that cannot go to the disk. A node refuses its own clients meanwhile, but applies what other members propose.
+    pub(super) fn hold_in_memory(&mut self, bulk: &Bulk, why: &str) -> Result<(), EngineError> {
+        self.stalled_bytes += bulk.changes.iter().filter_map(|change| Some(change.key.len() + change.value.as_ref()?.len())).sum::<usize>();
+        if self.stalled_bytes <= STALLED_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!("{why}, and the limit is {} MiB. Check the disk, then start this node again", STALLED_BYTES_MAX >> 20);
+        Err(EngineError { operation: "hold more changes in memory", full: self.engine_full, message })
+    }
+}
 
 impl<M: StateMachine> Driver<M> {
     /// The engine takes no more commands. The node refuses writes until an operator restarts it.
@@ -129,7 +144,7 @@ impl<M: StateMachine> Driver<M> {
             _ if self.parts.behind.has_failed() => {}
             Ok(()) => {
                 tracing::info!("the state engine was written again and is complete");
-                (self.engine_failed, self.room.pause) = (None, PAUSE);
+                (self.engine_failed, self.room.pause, self.room.stalled_bytes) = (None, PAUSE, 0);
             }
             Err(error) if error.full => {
                 tracing::warn!("the disk has too little space to write the state engine again: {error}");

@@ -72,12 +72,14 @@ pub(crate) struct Room {
     pub(crate) pause: Duration,
     /// How much was free at the last attempt.
     pub(crate) tried_bytes: u64,
+    /// How much was applied since the engine stalled.
+    pub(crate) stalled_bytes: usize,
 }
 
 impl Room {
     pub(crate) fn new(now: Instant) -> Self {
         let (log_full, engine_full, reserve_used) = (false, false, false);
-        Self { log_full, engine_full, reserve_used, look_at: now, anew_at: None, pause: PAUSE, tried_bytes: 0 }
+        Self { log_full, engine_full, reserve_used, look_at: now, anew_at: None, pause: PAUSE, tried_bytes: 0, stalled_bytes: 0 }
     }
 
     pub(crate) fn is_full(&self) -> bool {

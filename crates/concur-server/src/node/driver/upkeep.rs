@@ -11,6 +11,8 @@ use concur_store::engine::EngineCommand;
 
 /// The least free space with which the node defragments.
 const COMPACTION_BYTES: u64 = 8 << 20;
+/// What a second file leaves free for the log, unless that is more than half.
+const LEFT_BYTES: u64 = 256 << 20;
 
 impl<M: StateMachine> Driver<M> {
     /// Passes the groups' requests to the engine. If the engine has failed, callers see only a closed channel.
@@ -46,10 +48,10 @@ impl<M: StateMachine> Driver<M> {
             self.upkeep.next += 1;
             let passed = match &wanted {
                 Wanted::Kept(..) | Wanted::View(_) => self.parts.behind.then(EngineCommand::Tell(number)),
-                // The log needs room too.
-                Wanted::Compacted(_) => {
-                    self.parts.behind.then(EngineCommand::Defragment(number, self.parts.dir.free_bytes().unwrap_or(0) / 2))
-                }
+                Wanted::Compacted(_) => self.parts.behind.then(EngineCommand::Defragment(
+                    number,
+                    self.parts.dir.free_bytes().map_or(0, |free| free - (free / 2).min(LEFT_BYTES)),
+                )),
             };
             self.upkeep.waiting.insert(number, (id, wanted));
             if let Err(error) = passed {
