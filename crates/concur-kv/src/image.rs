@@ -16,9 +16,9 @@
 
 use crate::command::Alarm;
 use crate::hash::hash;
+use crate::image_key::image_key;
 use crate::index::Version;
 use crate::load::Loading;
-use crate::record::image_key;
 use crate::reply::HashAnswer;
 use crate::store::{Dirty, Found, Store};
 use crate::{Config, Kv, KvError, LeaseId, Ordering, Record, Revision};

@@ -38,6 +38,7 @@ mod error;
 mod footprint;
 mod hash;
 mod image;
+mod image_key;
 mod index;
 mod kv;
 mod lease;

@@ -5,8 +5,8 @@
 
 use crate::auth::AUTH;
 use crate::image::{LEASE, META, META_FORMAT, Meta, lease_id};
+use crate::image_key::{KEY, RECORD};
 use crate::lease::Terms;
-use crate::record::{KEY, RECORD};
 use crate::store::Changes;
 use crate::{Config, Kv, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;

@@ -7,8 +7,9 @@
 use crate::auth::{AUTH, PortableAuth};
 use crate::command::Alarm;
 use crate::image::{LEASE, META, META_FORMAT, Meta, lease_id, lease_key};
+use crate::image_key::{RECORD, image_key};
 use crate::lease::Terms;
-use crate::record::{RECORD, View, image_key};
+use crate::record::View;
 use crate::{KeyValue, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, Wire};

@@ -6,7 +6,6 @@
 //!
 //! A deletion is a record too (a tombstone): it has a key and a revision and nothing else.
 
-use crate::Ordering;
 use bytes::Bytes;
 use concur_core::wire::{Malformed, put_varint};
 use concur_core::{wire_newtype, wire_struct};
@@ -195,18 +194,6 @@ impl Record {
 
 /// What a record takes in the index, as the quota counts it.
 pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 64;
-
-/// What the image's key of a record begins with, in an order per key and in a total order.
-pub(crate) const KEY: u8 = b'k';
-pub(crate) const RECORD: u8 = b'r';
-
-/// The key under which the image has a version of `key`.
-pub(crate) fn image_key(ordering: Ordering, key: &[u8], (revision, sub): (Revision, u64)) -> Vec<u8> {
-    match ordering {
-        Ordering::PerKey => [&[KEY], key].concat(),
-        Ordering::Total => [&[RECORD][..], &revision.0.to_be_bytes(), &sub.to_be_bytes()].concat(),
-    }
-}
 
 impl AsRef<[u8]> for Record {
     fn as_ref(&self) -> &[u8] {

@@ -10,8 +10,9 @@
 //!
 //! The store has no leases and refuses nothing.
 
+use crate::image_key::{RECORD, image_key};
 use crate::index::{Index, Version};
-use crate::record::{RECORD, View, image_key};
+use crate::record::View;
 use crate::values::{Values, verify};
 use crate::{LeaseId, Ordering, Record, Revision};
 use concur_core::{Corrupt, StateLost};

@@ -8,8 +8,9 @@
 //! Records that were read back are not kept: the engine and the operating system have caches.
 
 use crate::hash::hash;
+use crate::image_key::image_key;
 use crate::index::Version;
-use crate::record::{View, image_key};
+use crate::record::View;
 use crate::{Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, StateLost, StoredImage};
