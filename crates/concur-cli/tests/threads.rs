@@ -97,7 +97,7 @@ fn four_threads_serve_puts_watches_and_leases_and_stop_cleanly() {
 fn many_threads_fit_in_a_gigabyte_of_address_space() {
     let (scratch, address) = (Scratch::new("address-space"), free());
     let mut command = Command::new("sh");
-    command.args(["-c", "ulimit -v 1000000 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_concur"), "serve", "--threads", "16"]);
+    command.args(["-c", "ulimit -v 1000000 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_concur"), "serve", "--serve-threads", "16"]);
     command.args(["--listen-client-urls", &format!("http://{address}"), "--listen-peer-urls", &format!("http://{}", free())]);
     command.arg("--until-stdin-ends").arg("--data-dir").arg(scratch.0.join("data"));
     let log = scratch.0.join("log");

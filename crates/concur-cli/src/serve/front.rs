@@ -27,7 +27,7 @@ pub(crate) struct FrontFlags {
     #[arg(long, env = "CONCUR_MAX_CONNECTIONS", value_name = "COUNT", default_value_t = 8192)]
     max_connections: usize,
     /// Threads that serve clients' connections, the node's own counted
-    #[arg(long, env = "CONCUR_SERVE_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long = "serve-threads", env = "CONCUR_SERVE_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(super) threads: u16,
     /// How often a silent connection is asked whether it lives; 0s: never
     #[arg(long, env = "CONCUR_GRPC_KEEPALIVE_INTERVAL", value_parser = time, value_name = "TIME", default_value = "2h")]
