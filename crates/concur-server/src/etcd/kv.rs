@@ -21,6 +21,9 @@ const PART_KEYS: usize = 4096;
 /// Keys in the first chunk of a streamed range.
 const CHUNK_KEYS_FIRST: i64 = 64;
 
+/// How often a physical compaction asks whether it has ended.
+const COMPACTION_LOOK: std::time::Duration = std::time::Duration::from_millis(20);
+
 #[tonic::async_trait]
 impl Kv for Etcd {
     type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
@@ -171,12 +174,17 @@ impl Etcd {
     }
 
     async fn do_compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
-        let caller = self.caller(Call::Compact, &request).await?;
-        let revision = Revision(request.into_inner().revision);
-        match self.execute(Command::Compact { revision }, &caller).await? {
-            Reply::Done { revision } => Ok(Response::new(pb::CompactionResponse { header: self.header(revision) })),
-            _ => Err(unexpected()),
+        let mut caller = self.caller(Call::Compact, &request).await?;
+        let pb::CompactionRequest { revision, physical } = request.into_inner();
+        let Reply::Done { revision } = self.execute(Command::Compact { revision: Revision(revision) }, &caller).await? else {
+            return Err(unexpected());
+        };
+        // As in etcd, this waits until the versions are removed, or the client gives up.
+        while physical && self.read(Level::Eventual, reads_all(), &caller, concur_kv::Kv::is_compacting).await? {
+            tokio::time::sleep(COMPACTION_LOOK).await;
+            caller.deadline = std::time::Instant::now() + self.limits.request_time_max;
         }
+        Ok(Response::new(pb::CompactionResponse { header: self.header(revision) }))
     }
 
     /// Streams a range in chunks, all at the revision of the first.

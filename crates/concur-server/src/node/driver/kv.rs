@@ -27,8 +27,8 @@ const EXPIRE_AGAIN_MS: u64 = 500;
 /// How long the leader waits before it proposes the quota again.
 const QUOTA_AGAIN_MS: u64 = 5000;
 
-/// How many commands a tick proposes to move a compaction on.
-const COMPACTION_COMMANDS: usize = 256;
+/// How many commands are proposed at once to move a compaction on.
+const COMPACTION_COMMANDS: usize = 64;
 
 /// The inputs of a store's background tasks.
 pub(crate) struct StoreTasksOptions {
@@ -147,6 +147,10 @@ impl GroupTasks<Kv> for StoreTasks {
         if looked && !local.replica.holds_reads() {
             pulse.serve_clients();
         }
+        let is_idle = local.waiting() == 0 && !local.full && !local.stopping;
+        if self.leads && is_idle && local.replica.machine().is_compacting() {
+            continue_compaction(local);
+        }
     }
 
     fn tick(&mut self, local: &mut LocalReplica<Kv>, wall_ms: u64) {
@@ -157,9 +161,7 @@ impl GroupTasks<Kv> for StoreTasks {
             self.look_after_the_quota(local, now_ms);
             self.compact(local, now_ms);
             if self.leads && local.replica.machine().is_compacting() && local.waiting() < COMPACTION_COMMANDS {
-                // Each command removes a few compacted versions, even this one, which is refused. Without it a quiet store would keep them.
-                let again = Command::Compact { revision: local.replica.machine().compacted() }.by_node().to_bytes();
-                (0..COMPACTION_COMMANDS).for_each(|_| local.propose(again.clone()));
+                continue_compaction(local);
             }
         }
     }
@@ -188,4 +190,10 @@ impl GroupTasks<Kv> for StoreTasks {
         self.options.pulse.set_stopping();
         self.options.hub.close();
     }
+}
+
+/// Each command removes a few compacted versions, even these, which are refused. Without them a quiet store would keep the versions.
+fn continue_compaction(local: &mut LocalReplica<Kv>) {
+    let again = Command::Compact { revision: local.replica.machine().compacted() }.by_node().to_bytes();
+    (0..COMPACTION_COMMANDS).for_each(|_| local.propose(again.clone()));
 }
