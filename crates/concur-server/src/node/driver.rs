@@ -141,7 +141,7 @@ impl<M: StateMachine> Driver<M> {
             any = true;
             self.engine_told(event);
         }
-        while let Poll::Ready(Some(Read { group, view, part })) = self.views.poll(cx) {
+        while let Poll::Ready(Read { group, view, part }) = self.views.poll(cx) {
             any = true;
             if let Some(group) = self.parts.groups.iter_mut().find(|g| g.local.id == group) {
                 group.local.offer(Event::View(view, part));
@@ -293,7 +293,11 @@ impl<M: StateMachine> Driver<M> {
             for ask in group.out.views.drain(..) {
                 match ask {
                     ViewAsk::Open(view) => group.local.wanted.push(Wanted::View(view)),
-                    ViewAsk::Next(view) => self.views.next(group.local.id, view),
+                    ViewAsk::Next(view) => {
+                        if let Some(part) = self.views.next(group.local.id, view) {
+                            group.local.offer(Event::View(view, Some(part)));
+                        }
+                    }
                 }
             }
         }

@@ -1,69 +1,61 @@
 //! Views of the engine's state on their way to peers, each read on a thread of its own: no request waits for it.
 //!
-//! A thread reads one part ahead and waits until that part is wanted. It ends when the view ends, the peer no longer needs it, or the node
-//! stops. The node joins the thread, since another node may open the file next.
+//! A thread reads some parts ahead, so a replica that asks for one mostly gets it in the same turn. The thread ends with the view, with the
+//! peer's interest in it, or with the node. The node waits for that, since another process may own the file afterwards.
 
 use concur_core::GroupId;
 use concur_replica::ViewPart;
 use concur_store::engine::{EngineError, EngineRead};
 use std::collections::BTreeMap;
-use std::sync::{Arc, mpsc as blocking};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::thread::{self, JoinHandle};
 use tokio::sync::mpsc;
 
-/// A part of a view; nothing if it is gone.
+/// How many parts a thread reads before they are wanted.
+const PARTS_AHEAD_MAX: usize = 4;
+
+/// A part of a view; `None` if the view is gone.
 pub(crate) struct Read {
     pub(crate) group: GroupId,
     pub(crate) view: u64,
     pub(crate) part: Option<ViewPart>,
 }
 
-/// The thread that reads a view.
+/// The thread that reads a view, and what it has read.
 struct Reader {
-    /// Told when the next part is wanted.
-    wants: Option<blocking::Sender<()>>,
+    parts: mpsc::Receiver<ViewPart>,
+    /// Whether the replica waits for a part.
+    wanted: bool,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.wants = None;
+        self.parts.close();
         drop(self.thread.take().map(JoinHandle::join));
     }
 }
 
-/// All views that are read.
+/// All views that are being read.
+#[derive(Default)]
 pub(crate) struct Views {
     readers: BTreeMap<(GroupId, u64), Reader>,
-    sender: mpsc::UnboundedSender<Read>,
-    reads: mpsc::UnboundedReceiver<Read>,
-}
-
-impl Default for Views {
-    fn default() -> Self {
-        let (sender, reads) = mpsc::unbounded_channel();
-        Self { readers: BTreeMap::new(), sender, reads }
-    }
+    /// Views whose replica has not heard yet that they are gone.
+    gone: Vec<(GroupId, u64)>,
 }
 
 impl Views {
     /// Opens a view of what the engine holds, and reads its first part.
     pub(crate) fn open(&mut self, group: GroupId, view: u64, engine: Arc<dyn EngineRead>, bytes_max: usize) {
-        let (wants, wanted) = blocking::channel();
-        let sender = self.sender.clone();
+        let (sender, parts) = mpsc::channel(PARTS_AHEAD_MAX);
         let run = move || {
-            let tell = |part| sender.send(Read { group, view, part }).is_ok();
-            if let Err(error) = read(engine.as_ref(), group, bytes_max, &wanted, |part| tell(Some(part))) {
+            if let Err(error) = read(engine.as_ref(), group, bytes_max, &sender) {
                 tracing::warn!("stopped sending a snapshot to a member, because the state cannot be read: {error}");
-                tell(None);
             }
         };
         match thread::Builder::new().name("engine-view".into()).spawn(run) {
-            Ok(thread) => {
-                self.readers.insert((group, view), Reader { wants: Some(wants), thread: Some(thread) });
-                self.next(group, view);
-            }
+            Ok(thread) => drop(self.readers.insert((group, view), Reader { parts, wanted: true, thread: Some(thread) })),
             Err(error) => {
                 tracing::warn!(%error, "cannot start a thread that reads a snapshot for a member");
                 self.gone(group, view);
@@ -71,45 +63,48 @@ impl Views {
         }
     }
 
-    /// Reads the next part.
-    pub(crate) fn next(&mut self, group: GroupId, view: u64) {
-        let wanted = self.readers.get(&(group, view)).and_then(|reader| reader.wants.as_ref());
-        if wanted.is_none_or(|wants| wants.send(()).is_err()) {
+    /// The next part, if it is read. Otherwise it comes from [`poll`](Self::poll).
+    pub(crate) fn next(&mut self, group: GroupId, view: u64) -> Option<ViewPart> {
+        let Some(reader) = self.readers.get_mut(&(group, view)) else {
             self.gone(group, view);
+            return None;
+        };
+        let part = reader.parts.try_recv().ok();
+        reader.wanted = part.is_none();
+        part
+    }
+
+    /// Reports that a view cannot be read.
+    pub(crate) fn gone(&mut self, group: GroupId, view: u64) {
+        self.gone.push((group, view));
+    }
+
+    /// A part that a replica waits for.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Read> {
+        for (&(group, view), reader) in self.readers.iter_mut().filter(|(_, reader)| reader.wanted) {
+            if let Poll::Ready(part) = reader.parts.poll_recv(cx) {
+                reader.wanted = false;
+                return Poll::Ready(Read { group, view, part });
+            }
         }
+        self.gone.pop().map_or(Poll::Pending, |(group, view)| Poll::Ready(Read { group, view, part: None }))
     }
 
-    /// Says that a view cannot be read.
-    pub(crate) fn gone(&self, group: GroupId, view: u64) {
-        let _ = self.sender.send(Read { group, view, part: None });
-    }
-
-    /// What was read.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Read>> {
-        self.reads.poll_recv(cx)
-    }
-
-    /// Drops the views that are no longer needed.
+    /// Closes the views that are not needed.
     pub(crate) fn keep(&mut self, needs: impl Fn(GroupId, u64) -> bool) {
         self.readers.retain(|&(group, view), _| needs(group, view));
     }
 }
 
-/// Reads a view part by part, each as it is wanted.
-fn read(
-    engine: &dyn EngineRead,
-    group: GroupId,
-    bytes_max: usize,
-    wanted: &blocking::Receiver<()>,
-    tell: impl Fn(ViewPart) -> bool,
-) -> Result<(), EngineError> {
+/// Reads a view part by part.
+fn read(engine: &dyn EngineRead, group: GroupId, bytes_max: usize, parts: &mpsc::Sender<ViewPart>) -> Result<(), EngineError> {
     let gone = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
     let view = engine.view(group)?.ok_or_else(gone)?;
     let mut entries = view.entries()?.peekable();
     loop {
         let part = ViewPart::read(&mut entries, bytes_max)?;
         let last = part.last;
-        if wanted.recv().is_err() || !tell(part) || last {
+        if parts.blocking_send(part).is_err() || last {
             return Ok(());
         }
     }
