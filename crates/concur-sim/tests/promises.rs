@@ -27,6 +27,13 @@ fn a_seed_is_its_bytes() {
 }
 
 #[test]
+fn history_with_many_unanswered_writes_to_one_key_gets_a_verdict() {
+    let options = Options { replicas: Some(3), ..Options::new(concur_decision::find("paxos").expect("it is registered")) };
+    let verdict = run(&Schedule::draw(&options, 1_002_648)).verdict;
+    assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
+}
+
+#[test]
 fn protocol_without_quorums_is_caught_and_shrunk() {
     let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<Hasty>()) };
     let result = few(options.clone(), 4);

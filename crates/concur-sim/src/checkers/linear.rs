@@ -170,7 +170,9 @@ impl Search {
     /// The next operation, from `from` on, that may come now: asked before any other that is left was answered, and explained by
     /// the value.
     fn candidate(&self, ops: &[Op], from: usize, value: Value) -> Option<(usize, Value)> {
-        let mut earliest = Time(u64::MAX);
+        // No value is written twice, so its reads all come before the next write.
+        let is_sought = value != 0 && (self.first..ops.len()).any(|index| ops[index].step == Step::Read(value) && !self.is_done(index));
+        let (mut earliest, mut may_delete) = (Time(u64::MAX), value != 0);
         for (index, op) in ops.iter().enumerate().skip(self.first) {
             if op.invoked > earliest {
                 return None;
@@ -179,6 +181,9 @@ impl Search {
                 continue;
             }
             let next = match op.step {
+                Step::Write(_) if is_sought => None,
+                // Unanswered deletes are all alike, so only the first is tried, and only where it changes something.
+                Step::Write(0) if op.returned.is_none() => std::mem::take(&mut may_delete).then_some(0),
                 Step::Write(written) => Some(written),
                 Step::Read(read) => (read == value).then_some(value),
             };
@@ -199,6 +204,15 @@ mod tests {
 
     fn op(step: Step, invoked: u64, returned: u64) -> Op {
         Op { step, invoked: Time(invoked), returned: (returned > 0).then_some(Time(returned)) }
+    }
+
+    #[test]
+    fn search_ends_with_many_unanswered_writes() {
+        let mut ops: Vec<Op> = (1..=20).flat_map(|value| [op(Step::Write(value), 1, 0), op(Step::Write(0), 1, 0)]).collect();
+        ops.extend((1..=20).flat_map(|n| [op(Step::Read(21 - n), 4 * n, 4 * n + 1), op(Step::Read(0), 4 * n + 2, 4 * n + 3)]));
+        assert_eq!(search(&ops), Some(true));
+        ops.push(op(Step::Read(7), 100, 101));
+        assert_eq!(search(&ops), Some(false));
     }
 
     #[test]
