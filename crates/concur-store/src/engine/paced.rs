@@ -298,6 +298,8 @@ mod tests {
             }
             model.resize(PAGE_BYTES * rng.between(200, 400) as usize, 0);
             file.set_len(model.len() as u64).expect("resizes");
+            // The sync after a resize is hurried; the next one is paced.
+            file.flush();
             for byte in 1..100 {
                 let [written, read] = [(); 2].map(|()| {
                     let start = rng.below(model.len() as u64) as usize;
