@@ -2,12 +2,12 @@
 
 use crate::auth::{Asker, Auth, AuthStatus};
 use crate::check::{check, check_query};
-use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query, RangeQuery};
+use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
 use crate::lease::Leases;
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
 use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
 use crate::store::Store;
-use crate::{Config, KvError, LazyRange, LeaseId, Ordering, compact};
+use crate::{Config, KvError, LeaseId, Ordering, compact};
 use std::collections::BTreeSet;
 
 /// The replicated key-value store.
@@ -109,17 +109,6 @@ impl Kv {
     pub fn answer_as(&self, asker: &Asker, query: &Query) -> Answer {
         let verdict = if self.auth.is_enabled() { self.authorise_query(asker, query) } else { Ok(()) };
         verdict.map_or_else(Answer::Refused, |()| self.answer(query))
-    }
-
-    /// A range, if the account may read it, without most of the values that are on the disk only.
-    ///
-    /// With `keys_max` it is a part: the first keys in key order, and whether there are more. That ignores the query's limit and order, and
-    /// counts nothing.
-    pub fn range_lazily_as(&self, asker: &Asker, query: &RangeQuery, keys_max: Option<usize>) -> Result<LazyRange, KvError> {
-        if self.auth.is_enabled() {
-            self.authorise_query(asker, &Query::Range(query.clone()))?;
-        }
-        self.range_lazily(query, keys_max)
     }
 
     fn try_answer(&self, query: &Query) -> Result<Answer, KvError> {

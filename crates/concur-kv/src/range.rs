@@ -1,7 +1,8 @@
 //! Reading keys.
 
+use crate::auth::Asker;
 use crate::check::check_range;
-use crate::command::{RangeQuery, SortOrder, SortTarget};
+use crate::command::{Query, RangeQuery, SortOrder, SortTarget};
 use crate::index::Version;
 use crate::reply::RangeAnswer;
 use crate::store::{Found, Store};
@@ -37,8 +38,14 @@ impl Kv {
         Ok(self.range_in(query))
     }
 
-    /// See [`Kv::range_lazily_as`].
-    pub(crate) fn range_lazily(&self, query: &RangeQuery, keys_max: Option<usize>) -> Result<LazyRange, KvError> {
+    /// A range, if the account may read it, without most of the values that are on the disk only.
+    ///
+    /// With `keys_max` it is a part: the first keys in key order, and whether there are more. That ignores the query's limit and order, and
+    /// counts nothing.
+    pub fn range_lazily_as(&self, asker: &Asker, query: &RangeQuery, keys_max: Option<usize>) -> Result<LazyRange, KvError> {
+        if self.auth.is_enabled() {
+            self.authorise_query(asker, &Query::Range(query.clone()))?;
+        }
         check_range(query)?;
         self.check_readable(query.revision)?;
         let Some(keys_max) = keys_max else { return Ok(self.select(query, EAGER_BYTES)) };
