@@ -64,6 +64,13 @@ pub trait StateMachine: 'static {
     /// state, until another one is loaded. The default ignores it.
     fn stored_in(&mut self, _image: Arc<dyn StoredImage>) {}
 
+    /// Changes to the machine's *stored index*: a second map, from which it can start without reading its whole image. It belongs to this
+    /// replica alone, so no snapshot has it, and it is empty after one is installed. The engine writes them in one transaction, after all
+    /// [`changes`](Self::changes) reported so far. A node asks about ten times a second, while its engine keeps up.
+    fn index_changes(&mut self) -> Vec<Change> {
+        Vec::new()
+    }
+
     /// A hash of the whole state. Two replicas with equal applied frontiers have equal digests.
     fn digest(&self) -> u64;
 }

@@ -3,6 +3,7 @@
 use crate::Corrupt;
 use bytes::Bytes;
 use std::fmt::Debug;
+use std::sync::Arc;
 
 /// A state machine's durable image, where the engine keeps it.
 ///
@@ -15,6 +16,16 @@ pub trait StoredImage: Debug + Send + Sync {
 
     /// Shows the entries from a key on, in order and all of one view, until `visit` returns false.
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt>;
+
+    /// Like [`scan`](Self::scan), without the values, which an engine need not read for it.
+    fn scan_keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<(), Corrupt> {
+        self.scan(from, &mut |key, _| visit(key))
+    }
+
+    /// What the machine reported as [`index_changes`](crate::StateMachine::index_changes) of this state, if the engine keeps that.
+    fn index(&self) -> Option<Arc<dyn StoredImage>> {
+        None
+    }
 
     /// How many bytes of what is stored the machine may keep in memory as well.
     fn cache_bytes_max(&self) -> usize;

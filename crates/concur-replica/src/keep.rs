@@ -48,6 +48,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// See [`StateMachine::index_changes`]. Call it after the writes of the last step.
+    pub fn index_changes(&mut self) -> Vec<Change> {
+        self.machine.index_changes()
+    }
+
     /// Whether the replica has a state. A member that joins has none until its first snapshot.
     pub fn holds_state(&self) -> bool {
         !self.life.is_empty()

@@ -125,6 +125,14 @@ impl StoredImage for MachineImage {
         self.0.scan(&kept_key(from), &mut |key, value| key.strip_prefix(&[MACHINE_PREFIX]).is_some_and(|key| visit(key, value)))
     }
 
+    fn scan_keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<(), Corrupt> {
+        self.0.scan_keys(&kept_key(from), &mut |key| key.strip_prefix(&[MACHINE_PREFIX]).is_some_and(&mut *visit))
+    }
+
+    fn index(&self) -> Option<Arc<dyn StoredImage>> {
+        self.0.index()
+    }
+
     fn cache_bytes_max(&self) -> usize {
         self.0.cache_bytes_max()
     }
