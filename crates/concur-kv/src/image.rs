@@ -16,13 +16,13 @@
 
 use crate::command::Alarm;
 use crate::hash::hash;
-use crate::image_key::image_key;
+use crate::image_key::{image_key, image_key_bytes, put_image_key};
 use crate::index::Version;
 use crate::load::Loading;
 use crate::reply::HashAnswer;
 use crate::store::{Dirty, Found, Store};
 use crate::{Config, Kv, KvError, LeaseId, Ordering, Record, Revision};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use concur_core::{Change, Corrupt, Malformed, Reader, Wire, wire_enum};
 use std::collections::BTreeSet;
 
@@ -104,10 +104,16 @@ impl Kv {
         self.store.evict();
         let dirty = std::mem::take(&mut self.store.dirty);
         let mut changes = Vec::with_capacity(dirty.len() + self.leases.dirty.len() + usize::from(self.meta_dirty));
+        let key_bytes = |entry: &Dirty| match entry {
+            Dirty::Kept(record) => image_key_bytes(self.store.ordering, record.key()),
+            Dirty::Removed(_) => 0,
+        };
+        let mut keys = BytesMut::with_capacity(dirty.iter().map(key_bytes).sum());
         changes.extend(dirty.into_iter().map(|entry| match entry {
             Dirty::Kept(record) => {
-                let (key, value) = self.store.entry(&record);
-                Change { key, value: Some(value) }
+                let view = record.view();
+                put_image_key(self.store.ordering, view.key, (view.revision, view.sub), &mut keys);
+                Change { key: keys.split().freeze(), value: Some(Bytes::from_owner(record)) }
             }
             Dirty::Removed(key) => Change { key: key.into(), value: None },
         }));
@@ -140,7 +146,9 @@ impl Kv {
     pub fn from_image(config: Config, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<Self, Corrupt> {
         let mut loading = Loading::new(config);
         for (key, value) in entries {
-            loading.take(key, &value)?;
+            if let Some(serial) = loading.take(&key, &value)? {
+                loading.hold(serial, &value);
+            }
         }
         loading.end()
     }

@@ -2,10 +2,12 @@
 //!
 //! It is all that has to stay in memory of a key, so it is packed. Neighbouring keys share a leaf: one buffer for their bytes and one for
 //! their newest versions. An ordered map finds the leaf. A key with one version costs no allocation of its own.
+//!
+//! A full leaf is split in half, unless keys come in a *run*, each right after the one before. A run fills whole leaves, each allocated once.
 
 use crate::hash::hash;
 use crate::record::{RECORD_OVERHEAD_BYTES, View};
-use crate::{LeaseId, Record, Revision};
+use crate::{LeaseId, Revision};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -14,8 +16,10 @@ const LEAF_KEYS_MAX: usize = 64;
 const LEAF_BYTES_MAX: usize = 16 << 10;
 /// For how many keys a full leaf makes room. Doubling would leave a quarter of the index unused.
 const GROWTH_KEYS: usize = 8;
+/// From this length on, a run is expected to go on.
+const RUN_KEYS: usize = 16;
 
-/// What the index knows of a [`Record`].
+/// What the index knows of a [`Record`](crate::Record).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) revision: Revision,
@@ -32,10 +36,10 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    pub(crate) fn of(record: &Record, view: &View<'_>, serial: u64) -> Self {
+    pub(crate) fn of(record: &[u8], view: &View<'_>, serial: u64) -> Self {
         let (revision, create, version, lease) = (view.revision, view.create, view.version, view.lease);
-        let (sub, record_bytes) = (view.sub as u32, record.bytes().len() as u32);
-        Self { revision, create, version, lease, hash: hash(record.bytes()), serial, sub, record_bytes }
+        let (sub, record_bytes) = (view.sub as u32, record.len() as u32);
+        Self { revision, create, version, lease, hash: hash(record), serial, sub, record_bytes }
     }
 
     pub(crate) fn is_delete(&self) -> bool {
@@ -124,6 +128,15 @@ pub(crate) struct Index {
     unused: Vec<usize>,
     /// The leaf that was changed last. Neighbouring keys are often written together.
     last: usize,
+    run: Run,
+}
+
+/// Where the next key of a run would go, and how many came before it. It is a hint: removals do not update it.
+#[derive(Debug, Default)]
+struct Run {
+    leaf: usize,
+    at: usize,
+    keys: usize,
 }
 
 #[derive(Debug, Default)]
@@ -138,7 +151,13 @@ struct Leaf {
 
 impl Index {
     pub(crate) fn new() -> Self {
-        Self { numbers: BTreeMap::from([(Box::default(), 0)]), leaves: vec![Leaf::default()], unused: Vec::new(), last: 0 }
+        Self {
+            numbers: BTreeMap::from([(Box::default(), 0)]),
+            leaves: vec![Leaf::default()],
+            unused: Vec::new(),
+            last: 0,
+            run: Run::default(),
+        }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
@@ -167,11 +186,7 @@ impl Index {
                 Some(before)
             }
             Err(at) => {
-                leaf.insert(at, key, Versions { latest: make(None), older: None });
-                if leaf.ends.len() > LEAF_KEYS_MAX || (leaf.bytes.len() > LEAF_BYTES_MAX && leaf.ends.len() > 1) {
-                    let upper = leaf.split();
-                    self.add_leaf(upper);
-                }
+                self.insert(at, key, Versions { latest: make(None), older: None });
                 None
             }
         }
@@ -225,9 +240,45 @@ impl Index {
         (least, *number)
     }
 
-    fn add_leaf(&mut self, leaf: Leaf) {
+    /// Inserts a key into the leaf that was changed last.
+    fn insert(&mut self, mut at: usize, key: &[u8], versions: Versions) {
+        if (self.run.leaf, self.run.at) != (self.last, at) && std::mem::take(&mut self.run.keys) >= RUN_KEYS {
+            self.leaves[self.run.leaf].trim();
+        }
+        let is_run = self.run.keys >= RUN_KEYS;
+        while !self.leaves[self.last].has_room(key) {
+            at = self.split(at, key, is_run);
+        }
+        let leaf = &mut self.leaves[self.last];
+        if leaf.versions.len() == leaf.versions.capacity() {
+            leaf.grow(if is_run { LEAF_KEYS_MAX } else { GROWTH_KEYS }, key.len());
+        }
+        leaf.insert(at, key, versions);
+        self.run = Run { leaf: self.last, at: at + 1, keys: self.run.keys + 1 };
+    }
+
+    /// Splits the leaf that was changed last, for a key that belongs `at` a position in it. Returns its position in the one that is last then.
+    fn split(&mut self, at: usize, key: &[u8], is_run: bool) -> usize {
+        let (number, leaf) = (self.last, &mut self.leaves[self.last]);
+        let cut = if is_run || leaf.ends.len() == 1 { at } else { leaf.ends.len() / 2 };
+        let upper = leaf.take_from(cut);
+        let goes_up = at > cut || upper.ends.is_empty();
+        let least: Box<[u8]> = if upper.ends.is_empty() { key } else { upper.key(0) }.into();
+        leaf.below = Some(least.clone());
+        if goes_up || !is_run {
+            leaf.trim();
+        }
+        self.add_leaf(least, upper);
+        if goes_up {
+            return at - cut;
+        }
+        self.last = number;
+        at
+    }
+
+    fn add_leaf(&mut self, least: Box<[u8]>, leaf: Leaf) {
         self.last = self.unused.pop().unwrap_or(self.leaves.len());
-        self.numbers.insert(leaf.key(0).into(), self.last);
+        self.numbers.insert(least, self.last);
         if let Some(unused) = self.leaves.get_mut(self.last) { *unused = leaf } else { self.leaves.push(leaf) }
     }
 }
@@ -258,16 +309,26 @@ impl Leaf {
         Err(low)
     }
 
+    fn has_room(&self, key: &[u8]) -> bool {
+        self.ends.is_empty() || (self.ends.len() < LEAF_KEYS_MAX && self.bytes.len() + key.len() <= LEAF_BYTES_MAX)
+    }
+
+    /// Makes room for more keys of a length, as far as a leaf may hold them.
+    fn grow(&mut self, keys: usize, key_bytes: usize) {
+        let keys = keys.min(LEAF_KEYS_MAX - self.ends.len()).min(LEAF_BYTES_MAX.saturating_sub(self.bytes.len()) / key_bytes.max(1)).max(1);
+        self.versions.reserve_exact(keys);
+        self.ends.reserve_exact(keys);
+        self.bytes.reserve_exact(keys * key_bytes);
+    }
+
     fn insert(&mut self, at: usize, key: &[u8], versions: Versions) {
-        if self.versions.len() == self.versions.capacity() {
-            self.versions.reserve_exact(GROWTH_KEYS);
-            self.bytes.reserve_exact((GROWTH_KEYS * key.len()).min(LEAF_BYTES_MAX));
-        }
         let (start, end) = (self.start(at), self.bytes.len());
         self.bytes.reserve_exact(key.len());
         self.bytes.extend_from_slice(key);
-        self.bytes.copy_within(start..end, start + key.len());
-        self.bytes[start..start + key.len()].copy_from_slice(key);
+        if start < end {
+            self.bytes.copy_within(start..end, start + key.len());
+            self.bytes[start..start + key.len()].copy_from_slice(key);
+        }
         self.ends.insert(at, start as u32);
         self.ends[at..].iter_mut().for_each(|end| *end += key.len() as u32);
         self.versions.insert(at, versions);
@@ -284,11 +345,13 @@ impl Leaf {
         removed
     }
 
-    /// Takes out the upper half.
-    fn split(&mut self) -> Self {
-        let upper = self.take_from(self.ends.len() / 2);
-        *self = Self { below: Some(upper.key(0).into()), ..self.take_from(0) };
-        upper
+    /// Gives back the room that is worth a copy.
+    fn trim(&mut self) {
+        if self.versions.capacity() > self.versions.len() + GROWTH_KEYS / 2 {
+            *self = self.take_from(0);
+        } else if self.bytes.capacity() > self.bytes.len() + self.bytes.len() / 8 {
+            self.bytes = self.bytes.to_vec();
+        }
     }
 
     /// Moves the keys from `at` on into buffers of exactly their size; an allocator need not give back what a buffer shrinks by.
@@ -309,6 +372,26 @@ impl Leaf {
 mod tests {
     use super::*;
     use concur_core::Rng;
+
+    #[test]
+    fn runs_of_any_length_leave_little_room_unused() {
+        for length in [1, 10, 17, 40, 65, 128, 200, 20_000] {
+            let (mut index, mut rng) = (Index::new(), Rng::new(length));
+            let mut keys = Vec::new();
+            for run in (0..20_000 / length).map(|_| rng.next_u64()) {
+                keys.extend((0..length).map(|at| [run.to_be_bytes(), at.to_be_bytes()].concat()));
+            }
+            let (revision, lease) = (Revision(1), LeaseId::NONE);
+            let version = Version { revision, create: revision, version: 1, lease, hash: 0, serial: 0, sub: 0, record_bytes: 0 };
+            assert!(keys.iter().all(|key| index.write(key, true, |_| version).is_none()));
+            keys.sort();
+            assert!(index.iter().map(|(key, _)| key).eq(&keys));
+            assert!(keys.iter().all(|key| index.get(key).is_some()));
+            let room: usize = index.leaves.iter().map(|leaf| leaf.versions.capacity()).sum();
+            assert!(room < keys.len() * 11 / 10, "runs of {length}: room for {room}");
+            assert!(index.leaves.len() < keys.len() / 30, "runs of {length}: {} leaves", index.leaves.len());
+        }
+    }
 
     #[test]
     fn index_agrees_with_an_ordered_map_while_it_grows_and_shrinks() {

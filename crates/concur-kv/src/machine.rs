@@ -2,7 +2,7 @@
 
 use crate::command::{Command, Query};
 use crate::footprint::footprint;
-use crate::load::Loading;
+use crate::receive::Receiving;
 use crate::reply::{Answer, Reply};
 use crate::{Kv, KvError};
 use bytes::Bytes;
@@ -64,14 +64,12 @@ impl StateMachine for Kv {
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        let mut loaded = Self::from_image(self.config, entries)?;
-        loaded.auth.follow(&self.auth);
-        *self = loaded;
+        self.replace(Self::from_image(self.config, entries)?);
         Ok(())
     }
 
     fn loader(&self) -> Box<dyn Loader<Self>> {
-        Box::new(Loading::new(self.config))
+        Box::new(Receiving::new(self.config))
     }
 
     fn stored_in(&mut self, image: Arc<dyn StoredImage>) {

@@ -85,6 +85,16 @@ pub(crate) struct View<'a> {
     pub(crate) value: &'a [u8],
 }
 
+impl<'a> View<'a> {
+    /// Checks a record of an image and takes it apart.
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let view = parse(bytes).ok_or(Malformed { what: "record" })?;
+        let sane = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
+        let live = view.create.0 > 0 && view.create <= view.revision && view.version > 0;
+        if sane && (view.deleted || live) { Ok(view) } else { Err(Malformed { what: "record" }) }
+    }
+}
+
 impl Record {
     /// Encodes a version, through `scratch` so that the record is one allocation of its exact size.
     pub(crate) fn new(view: View<'_>, scratch: &mut Vec<u8>) -> Self {
@@ -111,18 +121,12 @@ impl Record {
 
     /// Reads a record back from an image.
     pub(crate) fn from_image(bytes: &[u8]) -> Result<Self, Malformed> {
-        Self::read(bytes).map(|(record, _)| record)
+        View::read(bytes).map(|_| Self::from_checked(bytes))
     }
 
-    /// The same, with its parts.
-    pub(crate) fn read(bytes: &[u8]) -> Result<(Self, View<'_>), Malformed> {
-        let view = parse(bytes).ok_or(Malformed { what: "record" })?;
-        let sane = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
-        let live = view.create.0 > 0 && view.create <= view.revision && view.version > 0;
-        if !sane || !(view.deleted || live) {
-            return Err(Malformed { what: "record" });
-        }
-        Ok((Self(Arc::from(bytes)), view))
+    /// Copies an encoding that [`View::read`] accepts.
+    pub(crate) fn from_checked(bytes: &[u8]) -> Self {
+        Self(Arc::from(bytes))
     }
 
     pub(crate) fn view(&self) -> View<'_> {

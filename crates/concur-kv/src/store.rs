@@ -22,7 +22,7 @@ use std::sync::OnceLock;
 /// About how much of the log is read from the stored image at once.
 const REREAD_BYTES: usize = 128 << 10;
 /// From this average size of its records on, a revision leaves an outline in memory.
-const OUTLINED_BYTES: usize = 2 << 10;
+pub(crate) const OUTLINED_BYTES: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Store {
@@ -241,16 +241,6 @@ impl Store {
         self.digest = self.digest.wrapping_sub(version.hash);
         self.used_bytes -= version.size_bytes();
         self.values.remove(version);
-    }
-
-    /// Puts in a record of an image. Those of a key come in order.
-    pub(crate) fn restore(&mut self, record: &Record, view: &View<'_>) {
-        let version = self.values.add(record.clone(), view);
-        self.digest = self.digest.wrapping_add(version.hash);
-        self.used_bytes += version.size_bytes();
-        self.live += u64::from(!version.is_delete());
-        let before = self.keys.write(view.key, true, |_| version);
-        self.live -= u64::from(before.is_some_and(|before| !before.is_delete()));
     }
 
     /// Drops old records from memory, as far as the stored image has them.

@@ -47,11 +47,21 @@ impl Values {
     }
 
     pub(crate) fn add(&mut self, record: Record, view: &View<'_>) -> Version {
-        let version = Version::of(&record, view, self.serial_next);
-        self.serial_next += 1;
-        self.held_bytes += record.size_bytes() as usize;
-        self.held.push_back((version.serial, Some(record)));
+        let version = Version::of(record.bytes(), view, self.number());
+        self.hold(version.serial, record);
         version
+    }
+
+    /// Takes the next serial number.
+    pub(crate) fn number(&mut self) -> u64 {
+        self.serial_next += 1;
+        self.serial_next - 1
+    }
+
+    /// Keeps a record in memory. Its number is above that of all others there.
+    pub(crate) fn hold(&mut self, serial: u64, record: Record) {
+        self.held_bytes += record.size_bytes() as usize;
+        self.held.push_back((serial, Some(record)));
     }
 
     pub(crate) fn remove(&mut self, version: &Version) {

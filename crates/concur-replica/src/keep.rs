@@ -83,8 +83,8 @@ impl<M: StateMachine> Replica<M> {
             return Bulk { changes, mark, urgent, whole: true };
         }
         let mut changes: Vec<Change> = Vec::with_capacity(reported.len() + executed.len() + 2);
-        changes.extend(reported.into_iter().map(|change| prefixed(MACHINE_PREFIX, change)));
-        changes.extend(executed.into_iter().map(|change| prefixed(EXECUTED_PREFIX, change)));
+        changes.extend(prefixed(MACHINE_PREFIX, reported));
+        changes.extend(prefixed(EXECUTED_PREFIX, executed));
         changes.push(Change { key: Bytes::from_static(MARK_KEY), value: Some(mark.to_bytes()) });
         if reconfigured {
             changes.push(Change { key: Bytes::from_static(CONFIGURATION_KEY), value: Some(self.settings.configuration.to_bytes()) });

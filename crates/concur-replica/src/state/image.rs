@@ -1,6 +1,6 @@
 //! The durable image of a replica, which the engine keeps, and which snapshots and transfers carry.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use concur_core::{Change, Corrupt, Mark, StoredImage, Wire};
 use concur_execution::Executed;
 use concur_peers::Configuration;
@@ -138,8 +138,15 @@ impl StoredImage for MachineImage {
     }
 }
 
-pub(crate) fn prefixed(prefix: u8, change: Change) -> Change {
-    Change { key: with_prefix(prefix, &change.key), value: change.value }
+/// The changes with a prefix before each key. The keys share one buffer.
+pub(crate) fn prefixed(prefix: u8, mut changes: Vec<Change>) -> Vec<Change> {
+    let mut keys = BytesMut::with_capacity(changes.iter().map(|change| 1 + change.key.len()).sum());
+    for change in &mut changes {
+        keys.extend_from_slice(&[prefix]);
+        keys.extend_from_slice(&change.key);
+        change.key = keys.split().freeze();
+    }
+    changes
 }
 
 pub(crate) fn with_prefix(prefix: u8, key: &Bytes) -> Bytes {

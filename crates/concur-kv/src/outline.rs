@@ -1,0 +1,62 @@
+//! Finds the [outlines](crate::store::Store::outlines) of a store that is being loaded, whose records are not in memory.
+
+use crate::store::{Changes, OUTLINED_BYTES};
+use crate::{Record, Revision};
+use std::collections::BTreeMap;
+
+/// Outlines each large revision, and the one before it. Other revisions cost no allocation.
+#[derive(Debug, Default)]
+pub(crate) struct Outlining {
+    outlines: BTreeMap<Revision, Changes>,
+    before: Heads,
+    open: Heads,
+}
+
+/// The records of one revision, without their values.
+#[derive(Debug, Default)]
+struct Heads {
+    revision: Revision,
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+    /// The size of the records with their values.
+    records_bytes: usize,
+}
+
+impl Outlining {
+    /// Takes the next record in order of revision. `head` is its encoding up to the value.
+    pub(crate) fn add(&mut self, revision: Revision, head: &[u8], record_bytes: usize) {
+        if revision != self.open.revision {
+            self.close();
+            self.open.revision = revision;
+        }
+        self.open.bytes.extend_from_slice(head);
+        self.open.ends.push(self.open.bytes.len());
+        self.open.records_bytes += record_bytes;
+    }
+
+    /// The outlines of the revisions below `end`.
+    pub(crate) fn below(mut self, end: Revision) -> BTreeMap<Revision, Changes> {
+        self.close();
+        self.outlines.split_off(&end);
+        self.outlines
+    }
+
+    fn close(&mut self) {
+        if self.open.records_bytes > OUTLINED_BYTES * self.open.ends.len() {
+            for heads in [&self.before, &self.open].into_iter().filter(|heads| !heads.ends.is_empty()) {
+                self.outlines.entry(heads.revision).or_insert_with(|| heads.outline());
+            }
+        }
+        std::mem::swap(&mut self.before, &mut self.open);
+        self.open.bytes.clear();
+        self.open.ends.clear();
+        self.open.records_bytes = 0;
+    }
+}
+
+impl Heads {
+    fn outline(&self) -> Changes {
+        let spans = [&0].into_iter().chain(&self.ends).zip(&self.ends);
+        Changes::new(&spans.map(|(&start, &end)| Record::from_checked(&self.bytes[start..end])).collect::<Vec<_>>())
+    }
+}
