@@ -22,7 +22,11 @@ const LEVELLED: u64 = 1 << 62;
 /// | 0 | what programs without feature levels know |
 /// | 1 | group time, which only decided entries move; leases and sessions expire by it |
 /// | 2 | batches that name what they follow; configurations that say what an operator asked for and when the history began |
-pub const FEATURE_LEVEL: u32 = 2;
+/// | 3 | engines that pack their entries into blocks, and stored indexes |
+pub const FEATURE_LEVEL: u32 = 3;
+
+/// The level from which a member's engine may use its second format.
+pub const PACKED_LEVEL: u32 = 3;
 
 /// The first feature level at which a configuration says what an operator asked for.
 pub const ASKED_LEVEL: u32 = 2;

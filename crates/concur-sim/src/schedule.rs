@@ -11,7 +11,7 @@ use crate::plan::Wish;
 use concur_core::{Freshness, Protocol, QuorumRule, ReplicaId, ReplicaSet, Rng, Strategy};
 use concur_kv::Ordering;
 use concur_network::Volume;
-use concur_peers::FEATURE_LEVEL;
+use concur_peers::{ASKED_LEVEL, FEATURE_LEVEL};
 use std::fmt;
 use std::time::Duration;
 
@@ -236,7 +236,8 @@ impl Schedule {
     /// The feature level at which the group begins, and that the programs of its first members know.
     pub fn first_level(&self) -> u32 {
         let upgraded = self.episodes.iter().any(|episode| episode.fault == Fault::Upgrade);
-        if upgraded { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(FEATURE_LEVEL)) as u32 } else { FEATURE_LEVEL }
+        // Later levels change nothing that a replica does.
+        if upgraded { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(ASKED_LEVEL)) as u32 } else { FEATURE_LEVEL }
     }
 
     /// How many machines there are.

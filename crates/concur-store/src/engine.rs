@@ -58,8 +58,30 @@ pub struct EngineError {
     pub message: String,
 }
 
+impl EngineError {
+    const DAMAGED: &str = "read what it holds";
+
+    fn damaged(what: &str) -> Self {
+        let message = format!(
+            "it is damaged: {what}. Move the data directory away, replace the disk if it reports errors, and let the node join again with \
+             an empty directory: it is rebuilt from its peers"
+        );
+        Self { operation: Self::DAMAGED, full: false, message }
+    }
+
+    /// Whether the file is not as it was written.
+    pub fn is_damage(&self) -> bool {
+        self.operation == Self::DAMAGED
+    }
+}
+
 /// The applied state of all groups.
 pub trait Engine: Send {
+    /// Verifies what its opening has left unverified. An [`EngineThread`] calls this first.
+    fn verify(&mut self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Applies writes in order, in one transaction. Readers see them when this returns. They survive a crash if `durable` is set, or after
     /// a later call that sets it. An empty slice makes earlier writes durable.
     fn apply(&mut self, writes: &[Write], durable: bool) -> Result<(), EngineError>;
@@ -67,6 +89,17 @@ pub trait Engine: Send {
     /// Makes the group's state equal to what a write holds, in one transaction: removes every key that it does not name, and leaves
     /// unchanged entries alone. Durable like a write without `durable`.
     fn replace(&mut self, write: &Write) -> Result<(), EngineError>;
+
+    /// Changes the [stored index](concur_core::StateMachine::index_changes) of the group's present state, if this engine keeps one.
+    fn write_index(&mut self, _group: GroupId, _bulk: &Bulk) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Converts some more of the file to the newest format, until it [is packed](EngineRead::is_packed). Older programs refuse it from the
+    /// first call on.
+    fn pack(&mut self) -> Result<(), EngineError> {
+        Ok(())
+    }
 
     /// Begins to collect a new state for `group` beside its present one. An earlier unfinished install is dropped.
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError>;
@@ -125,6 +158,16 @@ pub trait EngineRead: Send + Sync {
 
     /// A consistent view of a group's whole state, which later writes do not change; `None` if the group has no state.
     fn view(&self, group: GroupId) -> Result<Option<View>, EngineError>;
+
+    /// Whether [`Engine::pack`] has nothing left to do.
+    fn is_packed(&self) -> bool {
+        true
+    }
+
+    /// Waits for the result of [`Engine::verify`].
+    fn await_verified(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// Keys and values, in key order.

@@ -7,7 +7,9 @@ use concur_store::engine::{EngineError, RedbEngine};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// The size of the engine's own cache of pages. The operating system has another.
-const CACHE_BYTES: usize = 16 << 20;
+const CACHE_BYTES: usize = 8 << 20;
+/// A file up to this size is verified whole before the node starts, in a fraction of a second; a larger one while it runs.
+const VERIFIED_BYTES_MAX: u64 = 256 << 20;
 
 /// Opens it. `logged`: whether the log holds anything of any group.
 pub(super) fn open_engine(dir: &DataDir, logged: bool) -> Result<RedbEngine, NodeError> {
@@ -20,7 +22,7 @@ pub(super) fn open_engine(dir: &DataDir, logged: bool) -> Result<RedbEngine, Nod
             tracing::warn!("the first start was interrupted while it made {}: it is made again", path.display());
         }
     }
-    Ok(RedbEngine::open(&path, CACHE_BYTES)?)
+    Ok(RedbEngine::open_early(&path, CACHE_BYTES, VERIFIED_BYTES_MAX)?)
 }
 
 /// Runs code that calls state machines. If one of them cannot read its state, that is an error which ends the node.

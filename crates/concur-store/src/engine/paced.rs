@@ -48,8 +48,11 @@ struct Shared {
     writing: Mutex<File>,
     /// Whether somebody waits.
     hurried: AtomicBool,
-    /// Whether the file was resized and not synced since. redb lets readers wait for both.
-    resized: AtomicBool,
+    /// Whether redb has asked for a longer file, and has written nothing since.
+    grown: AtomicBool,
+    /// Whether it was opened for reading alone, and whether that has ended.
+    unchanging: bool,
+    retired: AtomicBool,
     /// Whether a thread writes in the background.
     relieving: AtomicBool,
     /// The longest sync since it was asked for last, in nanoseconds; 0: there was none.
@@ -61,7 +64,7 @@ struct Shared {
 struct Collected {
     /// The pages that are not durable, by offset.
     pages: BTreeMap<u64, Arc<[u8]>>,
-    /// The length that redb knows, and how much of that the file has. They differ only after a failure.
+    /// The length that redb knows, and how much of that the file has.
     bytes: u64,
     file_bytes: u64,
 }
@@ -69,13 +72,41 @@ struct Collected {
 impl PacedFile {
     /// It begins in a hurry.
     pub(super) fn new(file: File) -> Result<Self, DatabaseError> {
+        Self::of(file, false)
+    }
+
+    /// A file that is neither written nor locked. What redb writes stays in memory.
+    pub(super) fn unchanging(file: File) -> Result<Self, DatabaseError> {
+        Self::of(file, true)
+    }
+
+    /// Lets all further reads of an unchanging file fail. redb reads its own tables when it closes, which may be damaged or gone.
+    pub(super) fn retire(&self) {
+        self.0.retired.store(self.0.unchanging, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_unchanging(&self) -> bool {
+        self.0.unchanging
+    }
+
+    fn is_written(&self) -> bool {
+        !self.0.unchanging && self.failure().is_none()
+    }
+
+    fn locks(&self) -> Result<&FileBackend, BackendError> {
+        if self.0.unchanging { Err(BackendError::Unsupported) } else { Ok(&self.0.file) }
+    }
+
+    fn of(file: File, unchanging: bool) -> Result<Self, DatabaseError> {
         let bytes = file.metadata()?.len();
         Ok(Self(Arc::new(Shared {
             file: FileBackend::new(file.try_clone()?)?,
             collected: Mutex::new(Collected { pages: BTreeMap::new(), bytes, file_bytes: bytes }),
             writing: Mutex::new(file),
             hurried: AtomicBool::new(true),
-            resized: AtomicBool::new(false),
+            grown: AtomicBool::new(false),
+            unchanging,
+            retired: AtomicBool::new(false),
             relieving: AtomicBool::new(false),
             slowest_ns: AtomicU64::new(0),
             failure: OnceLock::new(),
@@ -124,13 +155,12 @@ impl PacedFile {
     /// Makes everything durable, or gives the file up.
     fn flush(&self) {
         self.write_down_to(0);
-        self.0.resized.store(false, Ordering::Relaxed);
     }
 
     fn write_down_to(&self, left_bytes: usize) {
         let file = lock(&self.0.writing);
-        while self.failure().is_none() {
-            let hurried = self.0.hurried.load(Ordering::Relaxed) || self.0.resized.load(Ordering::Relaxed);
+        while self.is_written() {
+            let hurried = self.0.hurried.load(Ordering::Relaxed);
             match self.step(if hurried { HURRIED_STEP_BYTES } else { STEP_BYTES }, &file) {
                 Err(error) => self.fail(error),
                 Ok(_) if self.collected_bytes() <= left_bytes => return,
@@ -140,9 +170,21 @@ impl PacedFile {
         }
     }
 
+    /// Makes the length that redb knows durable, before any page that may speak of it.
+    fn grow(&self) -> io::Result<()> {
+        let Collected { bytes, file_bytes, .. } = *lock(&self.0.collected);
+        if bytes > file_bytes {
+            self.0.file.set_len(bytes)?;
+            self.0.file.sync_data()?;
+            lock(&self.0.collected).file_bytes = bytes;
+        }
+        Ok(())
+    }
+
     /// Writes and syncs the first pages. Returns how long the sync took.
     fn step(&self, bytes: usize, file: &File) -> io::Result<Duration> {
         let pages: Vec<_> = lock(&self.0.collected).pages.iter().take(bytes / PAGE_BYTES).map(|(at, page)| (*at, page.clone())).collect();
+        self.grow()?;
         for neighbours in pages.chunk_by(|(before, _), (at, _)| before + PAGE_BYTES as u64 == *at) {
             write_all_at(file, &mut neighbours.iter().map(|(_, page)| IoSlice::new(page)).collect::<Vec<_>>(), neighbours[0].0)?;
         }
@@ -168,7 +210,7 @@ impl StorageBackend for PacedFile {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let (collected, end) = (lock(&self.0.collected), offset.saturating_add(out.len() as u64));
-        if end > collected.bytes {
+        if end > collected.bytes || self.0.retired.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let newer: Vec<_> = collected.pages.range(page_of(offset)..end).map(|(at, page)| (*at, page.clone())).collect();
@@ -186,21 +228,32 @@ impl StorageBackend for PacedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.resized.store(true, Ordering::Relaxed);
+        if len > self.len()? {
+            lock(&self.0.collected).bytes = len;
+            self.0.grown.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         let _writing = lock(&self.0.writing);
-        let is_set = self.failure().is_none() && self.0.file.set_len(len).map_err(|error| self.fail(error)).is_ok();
+        let shrinks = self.is_written() && len < lock(&self.0.collected).file_bytes;
+        if shrinks && let Err(error) = self.0.file.set_len(len) {
+            self.fail(error);
+        }
         let mut collected = lock(&self.0.collected);
         drop(collected.pages.split_off(&len));
-        (collected.bytes, collected.file_bytes) = (len, if is_set { len } else { collected.file_bytes.min(len) });
+        (collected.bytes, collected.file_bytes) = (len, collected.file_bytes.min(len));
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.flush();
+        // redb syncs a new length at once, and readers wait for that. A commit's syncs follow a write of the header.
+        if !self.0.grown.swap(false, Ordering::Relaxed) {
+            self.flush();
+        }
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.grown.store(false, Ordering::Relaxed);
         let (end, mut pages) = (offset + data.len() as u64, 0);
         for at in (page_of(offset)..end).step_by(PAGE_BYTES) {
             let (of_page, of_data) = overlap(at, offset..end);
@@ -228,27 +281,27 @@ impl StorageBackend for PacedFile {
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.0.file.try_lock_range(start, end)
+        self.locks()?.try_lock_range(start, end)
     }
 
     fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.0.file.try_lock_shared_range(start, end)
+        self.locks()?.try_lock_shared_range(start, end)
     }
 
     fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.0.file.lock_range(start, end)
+        self.locks()?.lock_range(start, end)
     }
 
     fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.0.file.lock_shared_range(start, end)
+        self.locks()?.lock_shared_range(start, end)
     }
 
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.0.file.unlock_range(start, end)
+        self.locks()?.unlock_range(start, end)
     }
 
     fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.0.file.query_lock_range(start, end)
+        self.locks()?.query_lock_range(start, end)
     }
 }
 
@@ -298,8 +351,7 @@ mod tests {
             }
             model.resize(PAGE_BYTES * rng.between(200, 400) as usize, 0);
             file.set_len(model.len() as u64).expect("resizes");
-            // The sync after a resize is hurried; the next one is paced.
-            file.flush();
+            file.sync_data().expect("syncs");
             for byte in 1..100 {
                 let [written, read] = [(); 2].map(|()| {
                     let start = rng.below(model.len() as u64) as usize;
@@ -311,7 +363,7 @@ mod tests {
                 file.read(read.start as u64, &mut found).expect("reads");
                 assert!(found == model[read], "round {round}");
             }
-            file.flush();
+            file.sync_data().expect("syncs");
             if round < 6 {
                 durable.clone_from(&model);
             }

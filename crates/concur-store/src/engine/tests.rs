@@ -1,5 +1,7 @@
 //! Tests of both engines, with the same expectations where both make the same promise.
 
+mod packed;
+
 use std::sync::mpsc::{self, Receiver};
 
 use concur_core::StoredImage;
@@ -40,6 +42,7 @@ fn with_each_engine(check: impl Fn(&mut dyn Engine)) {
     let scratch = Scratch::new("engine");
     check(&mut MemoryEngine::default());
     check(&mut RedbEngine::open(&scratch.path().join("state.redb"), CACHE_BYTES).expect("opens"));
+    check(&mut packed::open(&scratch.path().join("packed.redb")));
 }
 
 #[test]

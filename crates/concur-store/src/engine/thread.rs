@@ -64,6 +64,10 @@ pub enum EngineCommand {
     Write(Write),
     /// Make a group's state equal to this one.
     Replace(Write),
+    /// Change the stored index of a group's state.
+    Index(GroupId, Bulk),
+    /// See [`Engine::pack`].
+    Pack,
     /// Make everything before durable.
     Sync,
     /// Begin to collect a new state for a group.
@@ -219,7 +223,7 @@ struct Worker<E, R> {
 
 impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
     fn run(mut self) {
-        let ended = self.serve().and_then(|()| self.sync());
+        let ended = self.call(E::verify).and_then(|()| self.serve()).and_then(|()| self.sync());
         if let Err(error) = ended {
             // Set before the report, so that whoever hears of the failure finds commands refused.
             drop(self.failed.set(error.clone()));
@@ -302,6 +306,16 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
                 (self.report)(EngineEvent::Written(write.group, write.mark.clone()));
                 self.unsynced.insert(write.group, write.mark);
             }
+            EngineCommand::Index(group, bulk) => {
+                self.call(|engine| engine.write_index(group, &bulk))?;
+                self.unsynced_transactions += 1;
+            }
+            // It would move the whole state into memory.
+            EngineCommand::Pack if self.stalled => {}
+            EngineCommand::Pack => {
+                self.call(E::pack)?;
+                self.unsynced_transactions += 1;
+            }
             EngineCommand::Sync => self.sync()?,
             EngineCommand::Tell(number) => (self.report)(EngineEvent::Told(number, true)),
             EngineCommand::Compact(number) => {
@@ -351,7 +365,7 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
     }
 
     fn sync(&mut self) -> Result<(), EngineError> {
-        if !self.unsynced.is_empty() {
+        if !self.unsynced.is_empty() || self.unsynced_transactions > 0 {
             self.call(|engine| engine.apply(&[], true))?;
         }
         self.synced();
@@ -377,9 +391,10 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
 fn command_bytes(command: &EngineCommand) -> usize {
     match command {
         EngineCommand::Write(write) | EngineCommand::Replace(write) => write_bytes(write),
-        EngineCommand::Install(_, bulk) => bulk_bytes(bulk),
+        EngineCommand::Install(_, bulk) | EngineCommand::Index(_, bulk) => bulk_bytes(bulk),
         EngineCommand::FinishInstall(_, mark) => COMMAND_BYTES + mark.len(),
         EngineCommand::Sync
+        | EngineCommand::Pack
         | EngineCommand::BeginInstall(_)
         | EngineCommand::GiveUpInstall(_)
         | EngineCommand::Tell(_)

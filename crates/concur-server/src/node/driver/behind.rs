@@ -10,7 +10,8 @@
 
 use bytes::Bytes;
 use concur_core::{Change, GroupId, StateMachine, Wire};
-use concur_replica::{Bulk, Install, Replica, SnapshotPart};
+use concur_peers::PACKED_LEVEL;
+use concur_replica::{Bulk, Install, Replica, SnapshotPart, configuration_of};
 use concur_store::engine::{
     EngineCommand, EngineError, EngineEvent, EngineImage, EngineOptions, EngineRead, EngineThread, RedbEngine, Refused, Write,
 };
@@ -95,10 +96,30 @@ impl Behind {
             gathered.changes.push((change.key, change.value));
         }
         gathered.mark = bulk.mark.to_bytes();
+        if gathered.bytes > 2 * GATHERED_BYTES_MAX {
+            // An engine that verifies its file takes nothing, and other members go on proposing.
+            self.engine.reader().await_verified()?;
+        }
         if gathered.bytes >= BULK_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Takes the state of a machine that reports everything, if it changed; with `now` only if it is time, and the engine idle.
+    /// Has an engine that keeps up pack some of its file, or else write some of the machine's index.
+    fn prepare_next_start<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<(), EngineError> {
+        if self.failed || !self.commands.is_empty() || !replica.may_pack() {
+            return Ok(());
+        }
+        let command = if self.engine.reader().is_packed() {
+            let bulk: Vec<_> = replica.index_changes().into_iter().map(|change| (change.key, change.value)).collect();
+            (!bulk.is_empty()).then_some(EngineCommand::Index(group, bulk))
+        } else {
+            (self.engine.queued_bytes() == 0).then_some(EngineCommand::Pack)
+        };
+        self.unsynced |= command.is_some();
+        command.map_or(Ok(()), |command| self.then(command))
+    }
+
+    /// Takes what no step hands out: the index, and the state of a machine that reports everything, if it changed. With `now`, that state only
+    /// if it is time, and the engine idle.
     pub(crate) fn take_owed<M: StateMachine>(
         &mut self,
         group: GroupId,
@@ -106,14 +127,14 @@ impl Behind {
         now: Option<Instant>,
     ) -> Result<(), EngineError> {
         let is_busy = || self.failed || !self.commands.is_empty() || self.engine.queued_bytes() > 0;
-        if now.is_some_and(|now| self.rests.get(&group).is_some_and(|until| now < *until) || is_busy()) {
-            return Ok(());
-        }
+        let rests = now.is_some_and(|now| self.rests.get(&group).is_some_and(|until| now < *until) || is_busy());
         let began = Instant::now();
-        let Some(bulk) = replica.take_owed() else { return Ok(()) };
-        let ended = Instant::now();
-        self.rests.insert(group, ended + (REST_FACTOR * (ended - began)).min(REST_MAX));
-        self.write(group, bulk)
+        if !rests && let Some(bulk) = replica.take_owed() {
+            let ended = Instant::now();
+            self.rests.insert(group, ended + (REST_FACTOR * (ended - began)).min(REST_MAX));
+            self.write(group, bulk)?;
+        }
+        self.prepare_next_start(group, replica)
     }
 
     /// Has the engine collect a part of a snapshot that a group fetches, so that little is left to do when the last one is there.
@@ -128,6 +149,9 @@ impl Behind {
             replica.fetched_into(Arc::new(image.clone()));
             self.images.insert(group, image);
             self.collecting.insert(group);
+            if configuration_of(&part.entries).is_ok_and(|found| found.is_some_and(|configuration| configuration.level >= PACKED_LEVEL)) {
+                self.commands.push_back(EngineCommand::Pack);
+            }
             self.commands.push_back(EngineCommand::BeginInstall(group));
         }
         let entries = part.entries.into_iter().map(|(key, value)| (key, Some(value))).collect();

@@ -1,0 +1,165 @@
+//! Tests of the second format: blocks, the way there, and what may be read before the file is verified.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use concur_core::{Corrupt, Rng};
+
+use super::*;
+
+type Model = BTreeMap<Bytes, Bytes>;
+
+pub(super) fn open(path: &Path) -> RedbEngine {
+    let mut engine = RedbEngine::open(path, CACHE_BYTES).expect("opens");
+    engine.pack().expect("packs");
+    engine
+}
+
+fn key(number: u64) -> Bytes {
+    if number == 0 { Bytes::new() } else { format!("{number:06}").repeat(if number.is_multiple_of(499) { 900 } else { 1 }).into() }
+}
+
+/// Appends `count` keys, and overwrites and removes some of all, alone and in runs.
+fn change(engine: &mut RedbEngine, model: &mut Model, rng: &mut Rng, first: u64, count: u64) {
+    let mut bulk = Bulk::new();
+    for number in first..first + count {
+        let bytes_max = if rng.chance(5_000) { 80_000 } else { 600 };
+        let value = Bytes::from(rng.next_u64().to_le_bytes().repeat(rng.below(bytes_max / 8) as usize));
+        bulk.push((key(number), Some(value.clone())));
+        let other = number - rng.below(number + 1);
+        match rng.below(400) {
+            0 => bulk.extend((other..other + 150).map(|number| (key(number), None))),
+            1..8 => bulk.push((key(other), None)),
+            8..12 => bulk.push((key(other), Some(value))),
+            _ => {}
+        }
+    }
+    for (key, value) in &bulk {
+        match value {
+            Some(value) => model.insert(key.clone(), value.clone()),
+            None => model.remove(key),
+        };
+    }
+    engine.apply(&[Write { group: G, bulk, mark: bytes("m") }], true).expect("applies");
+}
+
+/// Fails where the image does, and panics where it shows anything else than the model.
+fn compare(image: &dyn StoredImage, model: &Model, from: &Bytes) -> Result<(), Corrupt> {
+    let (mut keys, mut entries) = (Vec::new(), Vec::new());
+    image.scan_keys(from, &mut |key| {
+        keys.push(key.to_vec());
+        true
+    })?;
+    assert!(keys.iter().eq(model.range(from.clone()..).map(|(key, _)| key)));
+    assert_eq!(image.get(from)?.as_ref(), model.get(from));
+    let scanned = image.scan(from, &mut |key, value| {
+        entries.push(model.get(key).is_some_and(|expected| expected == value));
+        true
+    });
+    assert!(entries.iter().all(|is_right| *is_right) && (scanned.is_err() || entries.len() == keys.len()));
+    scanned
+}
+
+#[test]
+fn map_agrees_with_a_model_before_while_and_after_it_is_packed() {
+    let scratch = Scratch::new("packing");
+    let (mut path, mut model, mut rng) = (scratch.path().join("state.redb"), Model::new(), Rng::new(1));
+    let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
+    change(&mut engine, &mut model, &mut rng, 0, 12_000);
+    let mut packed = Vec::new();
+    for round in 0..24 {
+        change(&mut engine, &mut model, &mut rng, 12_000 + round * 200, 200);
+        if round % 3 == 2 {
+            let crashed = scratch.path().join(format!("{round}.redb"));
+            fs::copy(std::mem::replace(&mut path, crashed), &path).expect("copies");
+            engine = RedbEngine::open_early(&path, CACHE_BYTES, 0).expect("opens");
+        }
+        compare(&engine.image(G, 0).expect("reads"), &model, &key(rng.below(17_000))).expect("reads");
+        engine.verify().expect("is sound");
+        match round {
+            20 => engine.rewrite(u64::MAX).expect("rewrites"),
+            _ if round % 2 == 1 => engine.pack().expect("packs"),
+            _ => {}
+        }
+        let view = engine.reader().view(G).expect("views").expect("there is a state");
+        assert!(view.entries().expect("reads").eq(model.clone().into_iter().map(Ok)), "round {round}");
+        packed.push(engine.reader().is_packed());
+    }
+    assert!(packed.is_sorted() && !packed[6] && packed[18], "{packed:?}");
+}
+
+#[test]
+fn index_belongs_to_one_state_and_is_in_no_view() {
+    let scratch = Scratch::new("index");
+    let path = scratch.path().join("state.redb");
+    let indexed = |engine: &RedbEngine| engine.image(G, 0).expect("reads").index().expect("has one").get(b"i").expect("reads");
+    let mut engine = open(&path);
+    engine.apply(&[write(G, &[("a", Some("1"))], "m1")], false).expect("applies");
+    engine.write_index(G, &bulk(&[("i", Some("2"))])).expect("writes");
+    engine.rewrite(u64::MAX).expect("rewrites");
+    drop(engine);
+    let mut engine = open(&path);
+    assert_eq!((indexed(&engine), shown(&*engine.reader(), G)), (Some(bytes("2")), "m1: a=1".into()));
+    engine.begin_install(G).expect("begins");
+    engine.finish_install(G, &bytes("m2")).expect("finishes");
+    assert_eq!(indexed(&engine), None);
+}
+
+#[test]
+fn file_is_not_written_before_it_is_verified() {
+    let scratch = Scratch::new("early");
+    let path = scratch.path().join("state.redb");
+    open(&path).apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
+    for value in ["2", "3"] {
+        let before = fs::read(&path).expect("reads");
+        let mut engine = RedbEngine::open_early(&path, CACHE_BYTES, 0).expect("opens");
+        let (image, next) = (engine.image(G, 0).expect("reads"), write(G, &[("a", Some(value))], "m2"));
+        engine.apply(std::slice::from_ref(&next), true).expect_err("it is not verified");
+        assert!(fs::read(&path).expect("reads") == before);
+        let (sender, events) = mpsc::channel();
+        let thread = EngineThread::spawn(engine, EngineOptions::default(), move |event| drop(sender.send(event))).expect("starts");
+        thread.submit(EngineCommand::Write(next)).expect("there is room");
+        assert_eq!(events.recv(), Ok(EngineEvent::Written(G, bytes("m2"))));
+        assert_eq!(image.get(b"a"), Ok(Some(bytes(value))));
+    }
+}
+
+/// Each page in turn has a changed bit, an emptied sector, or what it held before the last writes.
+#[test]
+fn unverified_file_never_shows_damage() {
+    let scratch = Scratch::new("early-damage");
+    let (path, hurt) = (scratch.path().join("state.redb"), scratch.path().join("hurt.redb"));
+    let (mut engine, mut model, mut rng, mut earlier) = (open(&path), Model::new(), Rng::new(2), Vec::new());
+    change(&mut engine, &mut model, &mut rng, 0, 300);
+    // Pages are used again and again for the same, so one whose write is lost looks sound.
+    for round in 0..12 {
+        earlier = fs::read(&path).expect("reads");
+        model.insert(key(1), key(round + 1));
+        engine.apply(&[Write { group: G, bulk: vec![(key(1), Some(key(round + 1)))], mark: bytes("m") }], true).expect("applies");
+    }
+    let sound = fs::read(&path).expect("reads");
+    let mut damages: Vec<(usize, Vec<u8>)> = Vec::new();
+    for (page, at) in sound.chunks(4096).zip((0..).step_by(4096)).skip(1) {
+        let Some(last) = page.iter().rposition(|byte| *byte != 0) else { continue };
+        let byte = rng.below(last as u64 + 1) as usize;
+        damages.extend([(at + byte, vec![page[byte] ^ 1 << rng.below(8)]), (at + byte / 512 * 512, vec![0; 512])]);
+        damages.extend(earlier.get(at..at + 4096).filter(|before| *before != page).map(|before| (at, before.to_vec())));
+    }
+    let (mut refused, mut found_later) = (0, 0);
+    for (at, damage) in damages {
+        fs::write(&hurt, [&sound[..at], &damage, &sound[at + damage.len()..]].concat()).expect("writes");
+        drop(fs::remove_file(hurt.with_extension("unverified")));
+        let Ok(mut engine) = RedbEngine::open_early(&hurt, CACHE_BYTES, 0) else {
+            refused += 1;
+            continue;
+        };
+        if compare(&engine.image(G, 0).expect("reads"), &model, &key(0)).is_err() {
+            assert!(engine.verify().is_err_and(|error| error.is_damage()), "at {at}");
+            drop(engine);
+            assert!(RedbEngine::open_early(&hurt, CACHE_BYTES, 0).is_err(), "at {at}");
+            found_later += 1;
+        }
+    }
+    assert!(refused > 0 && found_later > 0, "{refused} refused, {found_later} found later");
+}
