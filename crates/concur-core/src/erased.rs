@@ -200,6 +200,10 @@ pub trait AnyProtocol {
     fn checkpoint_lazily(&self) -> Records {
         Box::new(self.checkpoint().into_iter())
     }
+    /// See [`Urgent::is_notice`].
+    fn is_notice(&self, _message: &Bytes) -> bool {
+        false
+    }
     /// Its state for people and tests.
     fn inspect(&self) -> Inspection;
     /// The ticket of the last record that it persisted.
@@ -310,6 +314,11 @@ impl<P: Protocol> Erased<P> {
 }
 
 impl<P: Protocol> AnyProtocol for Erased<P> {
+    fn is_notice(&self, message: &Bytes) -> bool {
+        const NOTICE_BYTES_MAX: usize = 64;
+        message.len() <= NOTICE_BYTES_MAX && P::Message::from_bytes(message).is_ok_and(|message| message.is_notice())
+    }
+
     fn step(&mut self, now: Time, input: AnyInput, out: &mut Vec<AnyEffect>) {
         self.context.now = now;
         let input = match input {

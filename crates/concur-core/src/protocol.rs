@@ -64,6 +64,12 @@ pub trait Urgent {
     fn urgent(&self) -> bool {
         false
     }
+
+    /// True for a short message that only tells what was just decided. If no client waits at its receiver, it may wait a moment for the
+    /// next message.
+    fn is_notice(&self) -> bool {
+        false
+    }
 }
 
 /// How decided instances are ordered relative to each other.

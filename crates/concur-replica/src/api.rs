@@ -373,6 +373,8 @@ pub struct Output {
     pub through: Ticket,
     /// Messages that may leave at once.
     pub sends: Vec<Outgoing>,
+    /// The places in `sends`, in order, of notices for which no client waits. They may wait a moment for the next message.
+    pub unhurried: Vec<usize>,
     /// Replies to clients.
     pub replies: Vec<(Token, Result<Reply, Refused>)>,
     /// What the engine is to write. No reply waits for it.
@@ -402,6 +404,7 @@ impl Output {
     pub fn clear(&mut self) {
         self.records.clear();
         self.sends.clear();
+        self.unhurried.clear();
         self.replies.clear();
         self.bulk = None;
         self.install = None;

@@ -31,16 +31,27 @@ impl<M: StateMachine> Replica<M> {
     /// Carries out the protocol's effects.
     pub(crate) fn perform(&mut self, out: &mut Output) {
         let mut effects = std::mem::take(&mut self.effects);
+        // Where clients wait for what these effects decide, if they decide anything.
+        let mut waiting: Option<ReplicaSet> = None;
         for effect in effects.drain(..) {
             match effect {
                 AnyEffect::Persist(record) => out.records.push(record),
-                AnyEffect::Send { to, message, urgent, after } => self.hold(self.ticket(after), Held { to, message, urgent }, out),
+                AnyEffect::Send { to, message, urgent, after } => {
+                    let waiting = waiting.filter(|_| self.life.vote().is_some_and(|protocol| protocol.is_notice(&message)));
+                    let first = out.sends.len();
+                    self.hold(self.ticket(after), Held { to, message, urgent }, out);
+                    if let Some(waiting) = waiting {
+                        out.unhurried.extend((first..out.sends.len()).filter(|at| !waiting.contains(out.sends[*at].to)));
+                    }
+                }
                 AnyEffect::Solicit { phase, attempt, message, urgent, after } => {
                     let config = &self.settings.config;
                     let to = self.settings.volume.targets(&config.quorums, phase, attempt, config.me);
                     self.hold(self.ticket(after), Held { to, message, urgent }, out);
                 }
                 AnyEffect::Decide { run, value, order, dependencies } => {
+                    let origins = if value.is_seal() { self.other_members() } else { value.id().map(|id| id.origin).into_iter().collect() };
+                    waiting = Some(waiting.unwrap_or(ReplicaSet::EMPTY).union(origins));
                     self.commit(Decision { epoch: self.epoch(), run, value, order, dependencies }, out);
                 }
                 AnyEffect::ReadAt { id, frontier } => self.granted(id, frontier, out),

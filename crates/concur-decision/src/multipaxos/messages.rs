@@ -140,6 +140,10 @@ pub enum Message {
 }
 
 impl Urgent for Message {
+    fn is_notice(&self) -> bool {
+        matches!(self, Self::Decided { .. })
+    }
+
     fn urgent(&self) -> bool {
         match self {
             Self::PrePrepare { .. } | Self::PrePrepared { .. } | Self::Prepare { .. } | Self::Newer { .. } => true,

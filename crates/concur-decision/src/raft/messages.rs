@@ -182,6 +182,10 @@ impl Message {
 }
 
 impl Urgent for Message {
+    fn is_notice(&self) -> bool {
+        matches!(self, Self::Decided { .. })
+    }
+
     fn urgent(&self) -> bool {
         match self {
             Self::PreVote { .. } | Self::PreVoted { .. } | Self::Vote { .. } | Self::Voted { .. } => true,

@@ -262,8 +262,12 @@ impl<M: StateMachine> Driver<M> {
         let parts = &mut self.parts;
         for group in &mut parts.groups {
             let numbers = &group.local.numbers;
-            for send in group.out.sends.drain(..) {
-                parts.peers.send(numbers.node(send.to), send.urgent, send.bytes);
+            let mut unhurried = group.out.unhurried.drain(..).peekable();
+            for (at, send) in group.out.sends.drain(..).enumerate() {
+                match unhurried.next_if_eq(&at) {
+                    Some(_) => parts.peers.send_unhurried(numbers.node(send.to), send.bytes),
+                    None => parts.peers.send(numbers.node(send.to), send.urgent, send.bytes),
+                }
             }
         }
         let mut sent = parts.peers.flush();

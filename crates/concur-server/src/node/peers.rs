@@ -37,6 +37,11 @@ pub(crate) trait Links: Debug {
     /// Queues an envelope for a peer.
     fn send(&mut self, to: u64, urgent: bool, bytes: Bytes);
 
+    /// The same for one that may wait a moment for the next.
+    fn send_unhurried(&mut self, to: u64, bytes: Bytes) {
+        self.send(to, false, bytes);
+    }
+
     /// Sends the queued envelopes without blocking. Returns whether some are left for a task, which runs only when the caller yields.
     fn flush(&mut self) -> bool;
 
@@ -111,6 +116,11 @@ impl Peers {
     /// See [`Links::send`].
     pub(crate) fn send(&mut self, to: u64, urgent: bool, bytes: Bytes) {
         self.links.send(to, urgent, bytes);
+    }
+
+    /// See [`Links::send_unhurried`].
+    pub(crate) fn send_unhurried(&mut self, to: u64, bytes: Bytes) {
+        self.links.send_unhurried(to, bytes);
     }
 
     /// See [`Links::flush`].

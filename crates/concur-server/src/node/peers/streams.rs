@@ -105,6 +105,12 @@ impl Links for Streams {
         }
     }
 
+    fn send_unhurried(&mut self, to: u64, bytes: Bytes) {
+        if let Some((_, outbox)) = self.outboxes.get(&to) {
+            outbox.push_unhurried(bytes);
+        }
+    }
+
     fn flush(&mut self) -> bool {
         self.outboxes.values().fold(false, |left, (_, outbox)| outbox.flush() | left)
     }

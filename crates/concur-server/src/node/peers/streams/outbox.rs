@@ -2,6 +2,8 @@
 //!
 //! On a framed connection the driver writes the socket when it flushes, and the dialling task writes only what the socket did not take at once.
 //! A gRPC stream takes everything from the queues in its own task.
+//!
+//! An unhurried envelope waits for the next one, if one soon followed the last: a peer is then woken once for both.
 
 use super::framed::{Tag, Writer};
 use bytes::Bytes;
@@ -12,6 +14,8 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use tokio::time::{Instant, Sleep};
 use tokio_stream::Stream;
 
 /// Messages of each kind that may wait.
@@ -20,6 +24,8 @@ const FRAMES_MAX: usize = 8192;
 const BULK_BYTES_MAX: usize = 32 << 20;
 /// About how many bytes leave in one message.
 const MESSAGE_BYTES: usize = 1 << 20;
+/// How long an unhurried envelope waits, before the timer rounds that up to the next millisecond.
+const LINGER: Duration = Duration::from_millis(1);
 
 /// The queues of one link. The lock is never held across an await, and both sides are on one thread.
 #[derive(Debug, Default)]
@@ -44,6 +50,10 @@ struct Queues {
     log_durable: u64,
     /// Something was pushed since the last flush.
     fresh: bool,
+    /// When an unhurried envelope came that no other has followed yet.
+    unhurried_at: Option<Instant>,
+    /// Whether another soon followed the one before.
+    is_brisk: bool,
     /// A connection or an attempt has ended, and the next attempt has not begun.
     unreachable: bool,
     closed: bool,
@@ -57,6 +67,8 @@ struct Framed {
     told: u64,
     /// The body of the ping that leaves next.
     ping: Option<u64>,
+    /// Wakes the task when an unhurried envelope has waited enough.
+    linger: Pin<Box<Sleep>>,
     /// Counts the bytes of envelopes.
     sent: Counter,
 }
@@ -73,6 +85,9 @@ impl Outbox {
             return;
         }
         queues.fresh = true;
+        if let Some(at) = queues.unhurried_at.take() {
+            queues.is_brisk = at.elapsed() < LINGER;
+        }
         if urgent {
             if queues.urgent.len() >= FRAMES_MAX {
                 queues.urgent.pop_front();
@@ -84,6 +99,21 @@ impl Outbox {
         while queues.bulk.len() > 1 && (queues.bulk.len() > FRAMES_MAX || queues.bulk_bytes > BULK_BYTES_MAX) {
             let oldest = queues.bulk.pop_front().map_or(0, |bytes| bytes.len());
             queues.bulk_bytes -= oldest;
+        }
+    }
+
+    /// Queues a message that may wait for the next.
+    pub(super) fn push_unhurried(&self, bytes: Bytes) {
+        let is_alone = {
+            let queues = self.queues();
+            !queues.fresh && queues.unhurried_at.is_none()
+        };
+        self.push(false, bytes);
+        let (queues, now) = (&mut *self.queues(), Instant::now());
+        queues.unhurried_at = Some(now);
+        if let (true, Some(framed), Some(waker)) = (is_alone && queues.is_brisk, &mut queues.framed, &queues.waker) {
+            framed.linger.as_mut().reset(now + LINGER);
+            queues.fresh = framed.linger.as_mut().poll(&mut Context::from_waker(waker)).is_ready();
         }
     }
 
@@ -132,7 +162,7 @@ impl Outbox {
         let mut queues = self.queues();
         queues.streams += 1;
         queues.stream = queues.streams;
-        queues.framed = Some(Framed { writer, told: 0, ping: None, sent });
+        queues.framed = Some(Framed { writer, told: 0, ping: None, linger: Box::pin(tokio::time::sleep(LINGER)), sent });
     }
 
     /// Queues a ping ahead of the envelopes, for the next [`poll_broken`](Outbox::poll_broken).
