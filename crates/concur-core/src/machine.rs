@@ -1,7 +1,7 @@
 //! The state machine that a group replicates.
 
 use crate::{Corrupt, Footprint, StoredImage};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 
 /// A program whose commands a group replicates: a key-value store, a counter, anything deterministic.
@@ -60,6 +60,24 @@ pub trait StateMachine: 'static {
         Box::new(Gathered(Vec::new()))
     }
 
+    /// Replaces the state by the one in a stored image, at a start. Nothing writes to the image meanwhile, and
+    /// [`stored_in`](Self::stored_in) follows. On an error the state is unchanged. The default gives the image to a
+    /// [`loader`](Self::loader), part by part; a machine with a [stored index](Self::index_changes) can read less.
+    fn resume(&mut self, image: Arc<dyn StoredImage>) -> Result<(), Corrupt>
+    where
+        Self: Sized,
+    {
+        let mut loader = self.loader();
+        loader.stored_in(image.clone());
+        let mut part = part_from(image.as_ref(), &[])?;
+        while let Some((last, _)) = part.last() {
+            let next = [&last[..], &[0]].concat();
+            loader.add(part)?;
+            part = part_from(image.as_ref(), &next)?;
+        }
+        loader.finish(self)
+    }
+
     /// Tells the machine where it can read its durable image, so that it need not hold all of it in memory. This holds for the present
     /// state, until another one is loaded. The default ignores it.
     fn stored_in(&mut self, _image: Arc<dyn StoredImage>) {}
@@ -85,6 +103,21 @@ pub trait Loader<M> {
 
     /// Replaces the machine's state by the loaded one. On an error it is unchanged.
     fn finish(self: Box<Self>, machine: &mut M) -> Result<(), Corrupt>;
+}
+
+/// How much of a stored image a loader gets at once.
+const PART_BYTES: usize = 256 << 10;
+
+fn part_from(stored: &dyn StoredImage, from: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+    let (mut bytes, mut lengths) = (BytesMut::new(), Vec::new());
+    stored.scan(from, &mut |key, value| {
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        lengths.push((key.len(), value.len()));
+        bytes.len() < PART_BYTES
+    })?;
+    let mut bytes = bytes.freeze();
+    Ok(lengths.into_iter().map(|(key, value)| (bytes.split_to(key), bytes.split_to(value))).collect())
 }
 
 /// The parts of an image, until all have come.

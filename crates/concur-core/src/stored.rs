@@ -27,6 +27,11 @@ pub trait StoredImage: Debug + Send + Sync {
         None
     }
 
+    /// From how many entries on an image is worth an [`index`](Self::index): about as many as a start can afford to read.
+    fn index_entries_min(&self) -> u64 {
+        1_000_000
+    }
+
     /// How many bytes of what is stored the machine may keep in memory as well.
     fn cache_bytes_max(&self) -> usize;
 }

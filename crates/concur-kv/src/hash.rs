@@ -19,6 +19,11 @@ pub(crate) fn hash(bytes: &[u8]) -> u64 {
     fold(fold(word(low) ^ state, word(high) ^ K1) ^ bytes.len() as u64, K0)
 }
 
+/// Hashes two numbers. Nothing that is stored depends on this one.
+pub(crate) fn hash_pair(a: u64, b: u64) -> u64 {
+    fold(fold(a ^ K0, b ^ K1), K0)
+}
+
 fn word(bytes: &[u8]) -> u64 {
     let mut word = [0; 8];
     word[..bytes.len()].copy_from_slice(bytes);

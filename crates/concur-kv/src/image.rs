@@ -16,7 +16,7 @@
 
 use crate::command::Alarm;
 use crate::hash::hash;
-use crate::image_key::{image_key, image_key_bytes, put_image_key};
+use crate::image_key::{PLACE_KEY_BYTES, image_key, image_key_bytes, put_image_key};
 use crate::index::Version;
 use crate::load::Loading;
 use crate::reply::HashAnswer;
@@ -105,6 +105,7 @@ impl Kv {
         let dirty = std::mem::take(&mut self.store.dirty);
         let mut changes = Vec::with_capacity(dirty.len() + self.leases.dirty.len() + usize::from(self.meta_dirty));
         let key_bytes = |entry: &Dirty| match entry {
+            Dirty::Kept(_) if self.store.ordering == Ordering::Total => PLACE_KEY_BYTES,
             Dirty::Kept(record) => image_key_bytes(self.store.ordering, record.key()),
             Dirty::Removed(_) => 0,
         };

@@ -8,7 +8,7 @@ pub(crate) const KEY: u8 = b'k';
 pub(crate) const RECORD: u8 = b'r';
 
 /// The length of a record's key in a total order.
-const PLACE_KEY_BYTES: usize = 17;
+pub(crate) const PLACE_KEY_BYTES: usize = 17;
 
 /// The key under which the image has a version of `key`.
 pub(crate) fn image_key(ordering: Ordering, key: &[u8], place: (Revision, u64)) -> Vec<u8> {

@@ -8,6 +8,7 @@
 use crate::hash::hash;
 use crate::record::{RECORD_OVERHEAD_BYTES, View};
 use crate::{LeaseId, Revision};
+use concur_core::Malformed;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -29,10 +30,11 @@ pub(crate) struct Version {
     pub(crate) lease: LeaseId,
     /// The record's share of the digest. It also verifies a record that is read from the disk.
     pub(crate) hash: u64,
-    /// The record's number in [`Values`](crate::values::Values). It differs between replicas.
+    /// The record's number in [`Values`](crate::values::Values). It differs between replicas. All versions from a stored index
+    /// have 0, which no record in memory has then.
     pub(crate) serial: u64,
-    sub: u32,
-    record_bytes: u32,
+    pub(crate) sub: u32,
+    pub(crate) record_bytes: u32,
 }
 
 impl Version {
@@ -192,6 +194,26 @@ impl Index {
         }
     }
 
+    /// Adds a version above all others, by key and place, to an index that was only appended to. Returns whether the key existed before it.
+    #[inline]
+    pub(crate) fn append(&mut self, key: &[u8], version: &Version) -> Result<bool, Malformed> {
+        let leaf = &mut self.leaves[self.last];
+        let end = leaf.ends.len();
+        if end == 0 || leaf.key(end - 1) < key {
+            if !leaf.has_room(key) {
+                self.split(end, key, true);
+            }
+            self.leaves[self.last].push(key, version);
+            return Ok(false);
+        }
+        let before = leaf.versions[end - 1].latest;
+        if leaf.key(end - 1) != key || before.place() >= version.place() {
+            return Err(Malformed { what: "order of versions" });
+        }
+        leaf.versions[end - 1].push(*version);
+        Ok(!before.is_delete())
+    }
+
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Versions> {
         let leaf = self.leaf_mut(key);
         let removed = leaf.remove(leaf.find(key).ok()?);
@@ -222,6 +244,22 @@ impl Index {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &Versions)> {
         self.range(&[], &[0])
+    }
+
+    /// Shows the versions after a place of the key `from`, by key and place, while `visit` returns true. Returns whether it always did.
+    pub(crate) fn walk_after<'a>(
+        &'a self,
+        from: &'a [u8],
+        place: (Revision, u64),
+        mut visit: impl FnMut(&'a [u8], &Version) -> bool,
+    ) -> bool {
+        let mut skipped = self.get(from).map(|_| place);
+        self.range(from, &[0]).all(|(key, Versions { latest, older })| {
+            let skipped = skipped.take();
+            let is_skipped = |version: &Version| skipped.is_some_and(|place| version.place() <= place);
+            older.as_deref().is_none_or(|Older(older)| older.range(older.partition_point(is_skipped)..).all(|version| visit(key, version)))
+                && (is_skipped(latest) || visit(key, latest))
+        })
     }
 
     fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
@@ -288,6 +326,7 @@ impl Leaf {
         at.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
     }
 
+    #[inline]
     fn key(&self, at: usize) -> &[u8] {
         &self.bytes[self.start(at)..self.ends[at] as usize]
     }
@@ -319,6 +358,17 @@ impl Leaf {
         self.versions.reserve_exact(keys);
         self.ends.reserve_exact(keys);
         self.bytes.reserve_exact(keys * key_bytes);
+    }
+
+    /// Adds a key above all others, and expects more.
+    #[inline]
+    fn push(&mut self, key: &[u8], version: &Version) {
+        if self.versions.len() == self.versions.capacity() {
+            self.grow(LEAF_KEYS_MAX, key.len());
+        }
+        self.bytes.extend_from_slice(key);
+        self.ends.push(self.bytes.len() as u32);
+        self.versions.push(Versions { latest: *version, older: None });
     }
 
     fn insert(&mut self, at: usize, key: &[u8], versions: Versions) {

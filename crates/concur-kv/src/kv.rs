@@ -2,12 +2,14 @@
 
 use crate::auth::{Asker, Auth, AuthStatus};
 use crate::check::{check, check_query};
+use crate::checkpoint::Checkpoint;
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
 use crate::lease::Leases;
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
 use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
 use crate::store::Store;
 use crate::{Config, KvError, LeaseId, Ordering, compact};
+use concur_core::Corrupt;
 use std::collections::BTreeSet;
 
 /// The replicated key-value store.
@@ -20,13 +22,17 @@ pub struct Kv {
     pub(crate) auth: Auth,
     /// Whether the durable image's summary is behind.
     pub(crate) meta_dirty: bool,
+    /// `None` until the store has looked at its stored index.
+    pub(crate) checkpoint: Option<Checkpoint>,
+    /// See [`Kv::started_from_index`].
+    pub(crate) from_index: Result<bool, Corrupt>,
 }
 
 impl Kv {
     /// An empty store.
     pub fn new(config: Config) -> Self {
         let (store, leases, auth) = (Store::new(config.ordering), Leases::default(), Auth::default());
-        Self { config, store, leases, alarms: BTreeSet::new(), auth, meta_dirty: true }
+        Self { config, store, leases, alarms: BTreeSet::new(), auth, meta_dirty: true, checkpoint: None, from_index: Ok(false) }
     }
 
     /// What it was made with, as changed since.

@@ -21,7 +21,8 @@
 //! its own changes, writes to different keys do not conflict, and there is no history.
 //!
 //! Keys are in memory. Values are too, until the store is told where its image is stored ([`concur_core::StateMachine::stored_in`]); from
-//! then on it keeps the latest, and reads the others from there.
+//! then on it keeps the latest, and reads the others from there. A large store also keeps an index there, to start without reading
+//! its values ([`concur_core::StateMachine::resume`]).
 //!
 //! Users and roles are part of the state, like keys ([`Auth`]). A command carries the account that sent it, and the store checks its
 //! permissions when it applies the command.
@@ -31,6 +32,7 @@
 
 mod auth;
 mod check;
+mod checkpoint;
 mod command;
 mod compact;
 mod config;
@@ -51,7 +53,9 @@ mod range;
 mod receive;
 mod record;
 mod reply;
+mod resume;
 mod retention;
+mod scan;
 mod store;
 mod txn;
 mod values;

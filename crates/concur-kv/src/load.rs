@@ -81,6 +81,19 @@ impl Loading {
     }
 
     fn record(&mut self, key: &[u8], record: &[u8]) -> Result<u64, Corrupt> {
+        let (view, version) = self.check(key, record)?;
+        let store = &mut self.kv.store;
+        if store.ordering == Ordering::Total && view.revision >= store.log_first() {
+            self.outlining.add(view.revision, &record[..record.len() - view.value.len()], record.len());
+        }
+        let before = store.keys.write(view.key, true, |_| version);
+        self.count(&version, before.is_some_and(|before| !before.is_delete()));
+        Ok(version.serial)
+    }
+
+    /// Checks, hashes and numbers the image's next record.
+    #[inline]
+    pub(crate) fn check<'a>(&mut self, key: &[u8], record: &'a [u8]) -> Result<(View<'a>, Version), Corrupt> {
         let (view, ordering) = (View::read(record)?, self.kv.store.ordering);
         let is_own = match ordering {
             Ordering::PerKey => key[0] == KEY && key[1..] == *view.key,
@@ -89,16 +102,11 @@ impl Loading {
         if !is_own {
             return Err(Corrupt::new("image: a record under another's key"));
         }
-        let version = Version::of(record, &view, self.number(view.revision)?);
-        if ordering == Ordering::Total && view.revision >= self.kv.store.log_first() {
-            self.outlining.add(view.revision, &record[..record.len() - view.value.len()], record.len());
-        }
-        let before = self.kv.store.keys.write(view.key, true, |_| version);
-        self.count(&version, before.as_ref());
-        Ok(version.serial)
+        Ok((view, Version::of(record, &view, self.number(view.revision)?)))
     }
 
     /// Gives the image's next record, which is of this revision, its serial number.
+    #[inline]
     pub(crate) fn number(&mut self, revision: Revision) -> Result<u64, Corrupt> {
         let serial = self.kv.store.values.number();
         if self.kv.store.ordering == Ordering::PerKey {
@@ -127,13 +135,13 @@ impl Loading {
         Ok(())
     }
 
-    /// Adds a version that was indexed to the store's sums. `before` is the one before it of the same key.
-    pub(crate) fn count(&mut self, version: &Version, before: Option<&Version>) {
+    /// Adds a version that was indexed to the store's sums. `existed` says whether its key did before it.
+    pub(crate) fn count(&mut self, version: &Version, existed: bool) {
         let store = &mut self.kv.store;
         store.digest = store.digest.wrapping_add(version.hash);
         store.used_bytes += version.size_bytes();
         store.live += u64::from(!version.is_delete());
-        store.live -= u64::from(before.is_some_and(|before| !before.is_delete()));
+        store.live -= u64::from(existed);
         self.leased |= version.lease != LeaseId::NONE;
     }
 

@@ -1,10 +1,11 @@
 //! The store as a group's state machine: encoded commands in, encoded replies out.
 
+use crate::checkpoint::Checkpoint;
 use crate::command::{Command, Query};
 use crate::footprint::footprint;
 use crate::receive::Receiving;
 use crate::reply::{Answer, Reply};
-use crate::{Kv, KvError};
+use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
 use concur_core::{At, Change, Corrupt, Footprint, Loader, StateMachine, StoredImage, Wire};
 use std::sync::Arc;
@@ -72,9 +73,25 @@ impl StateMachine for Kv {
         Box::new(Receiving::new(self.config))
     }
 
+    fn resume(&mut self, image: Arc<dyn StoredImage>) -> Result<(), Corrupt> {
+        self.replace(Self::from_stored(self.config, &image)?);
+        Ok(())
+    }
+
     fn stored_in(&mut self, image: Arc<dyn StoredImage>) {
         self.store.values.stored = Some(image);
         self.store.evict();
+    }
+
+    fn index_changes(&mut self) -> Vec<Change> {
+        let Self { store, checkpoint, .. } = self;
+        // A part must not show a change that the image may never get.
+        let image = store.values.stored.as_ref().filter(|_| store.ordering == Ordering::Total && store.dirty.is_empty());
+        let Some(index) = image.and_then(|image| image.index()) else { return Vec::new() };
+        if checkpoint.is_none() {
+            *checkpoint = Checkpoint::replacing(index.as_ref(), store);
+        }
+        checkpoint.as_mut().map_or_else(Vec::new, |checkpoint| checkpoint.advance(index.as_ref(), store))
     }
 
     fn digest(&self) -> u64 {

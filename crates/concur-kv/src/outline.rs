@@ -1,6 +1,8 @@
 //! Finds the [outlines](crate::store::Store::outlines) of a store that is being loaded, whose records are not in memory.
 
-use crate::store::{Changes, OUTLINED_BYTES};
+use crate::index::Version;
+use crate::record::View;
+use crate::store::{Changes, OUTLINED_BYTES, Store};
 use crate::{Record, Revision};
 use std::collections::BTreeMap;
 
@@ -23,6 +25,24 @@ struct Heads {
 }
 
 impl Outlining {
+    /// Takes the records from a store's index. Only the revisions in `large` have a large record.
+    pub(crate) fn of_index(store: &Store, mut large: Vec<Revision>) -> Self {
+        large.sort_unstable();
+        large.dedup();
+        let is_near = |revision: Revision| large.get(large.partition_point(|at| *at < revision)).is_some_and(|at| *at <= revision.next());
+        let keys = store.keys.iter().take_while(|_| !large.is_empty());
+        let all = keys.flat_map(|(key, versions)| versions.all().map(move |version| (version.place(), key, version)));
+        let mut near: Vec<_> = all.filter(|((revision, _), ..)| *revision >= store.log_first() && is_near(*revision)).collect();
+        near.sort_unstable_by_key(|(place, ..)| *place);
+        let (mut outlining, mut scratch) = (Self::default(), Vec::new());
+        for ((revision, sub), key, found) in near {
+            let Version { create, version, lease, .. } = *found;
+            let view = View { deleted: found.is_delete(), revision, sub, create, version, lease, key, value: &[] };
+            outlining.add(revision, Record::new(view, &mut scratch).bytes(), found.record_bytes());
+        }
+        outlining
+    }
+
     /// Takes the next record in order of revision. `head` is its encoding up to the value.
     pub(crate) fn add(&mut self, revision: Revision, head: &[u8], record_bytes: usize) {
         if revision != self.open.revision {

@@ -87,6 +87,7 @@ pub(crate) struct View<'a> {
 
 impl<'a> View<'a> {
     /// Checks a record of an image and takes it apart.
+    #[inline]
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let view = parse(bytes).ok_or(Malformed { what: "record" })?;
         let sane = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
@@ -211,6 +212,7 @@ impl fmt::Debug for Record {
     }
 }
 
+#[inline]
 fn parse(bytes: &[u8]) -> Option<View<'_>> {
     let (&flags, mut rest) = bytes.split_first()?;
     if flags & !TOMBSTONE != 0 {
@@ -230,7 +232,8 @@ fn parse(bytes: &[u8]) -> Option<View<'_>> {
     Some(View { deleted: false, revision, sub, create, version, lease, key, value })
 }
 
-fn varint(rest: &mut &[u8]) -> Option<u64> {
+#[inline]
+pub(crate) fn varint(rest: &mut &[u8]) -> Option<u64> {
     let mut value = 0u64;
     for shift in (0..64).step_by(7) {
         let (&byte, tail) = rest.split_first()?;

@@ -29,6 +29,8 @@ pub(crate) struct Values {
     gaps: usize,
     pub(crate) held_bytes: usize,
     serial_next: u64,
+    /// How many records were removed since the store was loaded.
+    removed: u64,
     pub(crate) stored: Option<Arc<dyn StoredImage>>,
 }
 
@@ -43,7 +45,7 @@ pub struct StoredValue {
 
 impl Values {
     pub(crate) fn new(ordering: Ordering) -> Self {
-        Self { ordering, held: VecDeque::new(), gaps: 0, held_bytes: 0, serial_next: 0, stored: None }
+        Self { ordering, held: VecDeque::new(), gaps: 0, held_bytes: 0, serial_next: 0, removed: 0, stored: None }
     }
 
     pub(crate) fn add(&mut self, record: Record, view: &View<'_>) -> Version {
@@ -64,7 +66,18 @@ impl Values {
         self.held.push_back((serial, Some(record)));
     }
 
+    /// How many records there are, in memory or not.
+    pub(crate) fn count(&self) -> u64 {
+        self.serial_next - self.removed
+    }
+
+    /// A counter of the records that were added or removed.
+    pub(crate) fn changes(&self) -> u64 {
+        self.serial_next + self.removed
+    }
+
     pub(crate) fn remove(&mut self, version: &Version) {
+        self.removed += 1;
         if let Some(record) = self.place(version).and_then(|at| self.held[at].1.take()) {
             self.held_bytes -= record.size_bytes() as usize;
             self.gaps += 1;

@@ -2,48 +2,13 @@
 
 mod support;
 
-use bytes::Bytes;
-use concur_core::{Change, Corrupt, StateLost, StateMachine, StoredImage};
+use concur_core::{Change, StateLost, StateMachine};
 use concur_kv::*;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use support::engine::{Engine, assert_same};
 use support::*;
-
-#[derive(Debug, Default)]
-struct Engine {
-    entries: Mutex<BTreeMap<Bytes, Bytes>>,
-    cache_bytes_max: usize,
-    scanned_bytes: Mutex<usize>,
-}
-
-impl Engine {
-    fn write(&self, changes: Vec<Change>) {
-        let mut entries = self.entries.lock().unwrap();
-        for Change { key, value } in changes {
-            entries.remove(&key);
-            entries.extend(value.map(|value| (key, value)));
-        }
-    }
-}
-
-impl StoredImage for Engine {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt> {
-        Ok(self.entries.lock().unwrap().get(key).cloned())
-    }
-
-    fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
-        self.entries.lock().unwrap().range(Bytes::copy_from_slice(from)..).all(|(key, value)| {
-            *self.scanned_bytes.lock().unwrap() += value.len();
-            visit(key, value)
-        });
-        Ok(())
-    }
-
-    fn cache_bytes_max(&self) -> usize {
-        self.cache_bytes_max
-    }
-}
 
 /// A copy of a store, installed as a snapshot is: the engine gets each part after the store.
 fn installed(kv: &Kv, cache_bytes_max: usize) -> (Kv, Arc<Engine>) {
@@ -58,16 +23,6 @@ fn installed(kv: &Kv, cache_bytes_max: usize) -> (Kv, Arc<Engine>) {
     copy.stored_in(engine.clone());
     assert!(copy.cached_bytes() <= cache_bytes_max);
     (copy, engine)
-}
-
-fn assert_same(cold: &Kv, hot: &Kv) {
-    assert!(cold.image().eq(hot.image()));
-    let (from, to) = (hot.compacted(), hot.revision());
-    let Ok(expected) = hot.history(from, to) else { return };
-    let expected: Vec<_> = expected.collect();
-    assert_eq!(cold.history(from, to).unwrap().collect::<Vec<_>>(), expected);
-    assert!(cold.changes_between(from, to).unwrap().eq(hot.changes_between(from, to).unwrap()));
-    assert!(expected.iter().flat_map(|changes| changes.records).all(|record| cold.previous(record) == hot.previous(record)));
 }
 
 fn filled(keys: usize, value: &str) -> Kv {

@@ -15,14 +15,11 @@ use crate::state::spacing::Spacing;
 use crate::state::transfers::Transfers;
 use crate::state::window::Window;
 use crate::{Output, Recovered, Replica, Settings};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use concur_core::{AnyBoot, Corrupt, Epoch, Frontier, Mark, Reader, Rng, Start, StateMachine, StoredImage, Ticket, Time, Wire};
 use concur_execution::Sequencer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-
-/// How much of a stored image the state machine loads at once.
-const PART_BYTES: usize = 256 << 10;
 
 impl<M: StateMachine> Replica<M> {
     /// Starts a replica from what its log and engine hold, if anything. Its first effects go to `out`.
@@ -38,8 +35,8 @@ impl<M: StateMachine> Replica<M> {
         Self::start_from(settings, recovered, None, machine, now, wall_ms, rng, out)
     }
 
-    /// The same with an image that need not fit into memory. If it is `stored`, the state machine loads its entries from there, part by
-    /// part, and `recovered` has the replica's own alone ([`own_entries`]).
+    /// The same with an image that need not fit into memory. If it is `stored`, the state machine resumes from there,
+    /// and `recovered` has the replica's own alone ([`own_entries`]).
     #[allow(clippy::too_many_arguments)]
     pub fn start_from(
         settings: Settings,
@@ -65,14 +62,14 @@ impl<M: StateMachine> Replica<M> {
         }
         let mut keeping = Keeping::default();
         let stored = stored.map(|stored| Arc::new(MachineImage(stored)) as Arc<dyn StoredImage>);
-        let kept = stored.as_ref().map_or(Ok(kept), |stored| part_from(stored.as_ref(), &[]))?;
-        if !kept.is_empty() && !is_kept {
+        let has_state = stored.as_deref().map_or(Ok(!kept.is_empty()), has_entries)?;
+        if has_state && !is_kept {
             return Err(Corrupt::new("the state's image has no applied position"));
         }
         // A machine that begins with some content may have a state from which everything was removed.
-        if !kept.is_empty() || (is_kept && machine.image().next().is_some()) {
+        if has_state || (is_kept && machine.image().next().is_some()) {
             match &stored {
-                Some(stored) => load_in_parts(&mut machine, kept, stored)?,
+                Some(stored) => machine.resume(stored.clone())?,
                 None => machine.load(&mut kept.into_iter())?,
             }
             // The engine already has these changes, since the state came from it.
@@ -161,28 +158,13 @@ pub fn own_entries(stored: &dyn StoredImage) -> Result<Vec<(Bytes, Bytes)>, Corr
     Ok(own)
 }
 
-/// Loads a state whose first part was read. Nothing writes to the image before the replica has started, so all parts are of one state.
-fn load_in_parts<M: StateMachine>(machine: &mut M, mut part: Vec<(Bytes, Bytes)>, stored: &Arc<dyn StoredImage>) -> Result<(), Corrupt> {
-    let mut loader = machine.loader();
-    loader.stored_in(stored.clone());
-    while let Some((last, _)) = part.last() {
-        let next = [&last[..], &[0]].concat();
-        loader.add(part)?;
-        part = part_from(stored.as_ref(), &next)?;
-    }
-    loader.finish(machine)
-}
-
-fn part_from(stored: &dyn StoredImage, from: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
-    let (mut bytes, mut lengths) = (BytesMut::new(), Vec::new());
-    stored.scan(from, &mut |key, value| {
-        bytes.extend_from_slice(key);
-        bytes.extend_from_slice(value);
-        lengths.push((key.len(), value.len()));
-        bytes.len() < PART_BYTES
+fn has_entries(stored: &dyn StoredImage) -> Result<bool, Corrupt> {
+    let mut found = false;
+    stored.scan_keys(&[], &mut |_| {
+        found = true;
+        false
     })?;
-    let mut bytes = bytes.freeze();
-    Ok(lengths.into_iter().map(|(key, value)| (bytes.split_to(key), bytes.split_to(value))).collect())
+    Ok(found)
 }
 
 /// The records of a replica that starts without a vote belong to votes that have ended. The first record of a vote is written only once the

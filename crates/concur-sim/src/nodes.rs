@@ -143,7 +143,8 @@ impl World<'_> {
         let machine = Witness::new(drawn.ordering, drawn.keys, self.schedule.reports_everything());
         let node = &self.nodes[index];
         let image = &node.locals[group].image;
-        let stored = self.schedule.cache_bytes_max().map(|bytes_max| Stored::new(image.clone(), bytes_max));
+        let stored =
+            self.schedule.cache_bytes_max().map(|bytes_max| Stored::new(image.clone(), node.locals[group].index.clone(), bytes_max));
         let image = match &stored {
             Some(stored) => own_entries(stored.as_ref())?,
             None => image.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
@@ -152,6 +153,9 @@ impl World<'_> {
         let rng = Rng::new(self.rng.next_u64());
         let from = stored.clone().map(|stored| stored as _);
         let replica = Replica::start_from(settings, Recovered { records, image }, from, machine, local, wall_ms, rng, out)?;
+        if replica.machine().kv().started_from_index() == Ok(true) {
+            self.met.insert("restarted from the stored index");
+        }
         Ok(Some(Running::new(replica, stored, records_bytes, checkpoint_at)))
     }
 

@@ -1,6 +1,8 @@
 //! Short ways to write requests, and random ones.
 #![allow(dead_code, unreachable_pub, reason = "each test file uses what it needs")]
 
+pub mod engine;
+
 use bytes::Bytes;
 use concur_core::Rng;
 use concur_kv::*;

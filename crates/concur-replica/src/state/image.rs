@@ -133,6 +133,10 @@ impl StoredImage for MachineImage {
         self.0.index()
     }
 
+    fn index_entries_min(&self) -> u64 {
+        self.0.index_entries_min()
+    }
+
     fn cache_bytes_max(&self) -> usize {
         self.0.cache_bytes_max()
     }

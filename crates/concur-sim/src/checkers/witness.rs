@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use concur_core::{At, Change, Corrupt, Footprint, StateMachine, StoredImage, Wire};
-use concur_kv::{Config, Kv, Ordering, Record, Revision};
+use concur_kv::{Config, Kv, Ordering, Query, Record, Revision};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -203,11 +203,56 @@ impl StateMachine for Witness {
         self.kv.load(&mut inner.into_iter())
     }
 
+    /// Loads the whole image too, and compares.
+    fn resume(&mut self, image: Arc<dyn StoredImage>) -> Result<(), Corrupt> {
+        let mut entries = Vec::new();
+        image.scan(&[], &mut |key, value| {
+            entries.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            true
+        })?;
+        self.load(&mut entries.into_iter())?;
+        let loaded = (self.kv.digest(), self.kv.answer(&Query::Status));
+        self.kv.resume(Arc::new(WithoutChains(image)))?;
+        assert_eq!(self.kv.started_from_index().err(), None, "a store accepts the index that it wrote");
+        assert_eq!((self.kv.digest(), self.kv.answer(&Query::Status)), loaded, "a store that resumes equals one that is loaded");
+        Ok(())
+    }
+
+    fn index_changes(&mut self) -> Vec<Change> {
+        self.kv.index_changes()
+    }
+
     fn stored_in(&mut self, image: Arc<dyn StoredImage>) {
         self.kv.stored_in(image);
     }
 
     fn digest(&self) -> u64 {
         self.chains.iter().fold(self.kv.digest(), |hash, (&id, chain)| mix_u64(mix_u64(hash, u64::from(id)), chain.hash))
+    }
+}
+
+/// The store's own part of a witness's image.
+#[derive(Debug)]
+struct WithoutChains(Arc<dyn StoredImage>);
+
+impl StoredImage for WithoutChains {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
+        self.0.scan(from, &mut |key, value| matches!(key, [PREFIX, _]) || visit(key, value))
+    }
+
+    fn index(&self) -> Option<Arc<dyn StoredImage>> {
+        self.0.index()
+    }
+
+    fn index_entries_min(&self) -> u64 {
+        self.0.index_entries_min()
+    }
+
+    fn cache_bytes_max(&self) -> usize {
+        self.0.cache_bytes_max()
     }
 }

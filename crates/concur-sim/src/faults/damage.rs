@@ -78,7 +78,7 @@ impl World<'_> {
         let node = &mut self.nodes[index];
         let lost = match fault {
             Fault::LostState => {
-                let images = node.locals.iter_mut().map(|local| std::mem::take(&mut local.image));
+                let images = node.locals.iter_mut().map(|local| local.replace_image(Default::default()));
                 images.map(|image| image.len()).sum::<usize>() > 0
             }
             _ => node.disk.as_mut().is_some_and(|disk| {

@@ -241,7 +241,7 @@ impl World<'_> {
         // It is put back where there is room.
         disk.set_capacity_bytes(u64::MAX);
         (node.disk, node.met, node.life) = (Some(disk), met, life);
-        node.locals.iter_mut().zip(images).for_each(|(local, image)| local.image = image);
+        node.locals.iter_mut().zip(images).for_each(|(local, image)| drop(local.replace_image(image)));
         (node.shunned, node.down_until, node.paused, node.disk_full) = (true, up_again, false, false);
         self.note_world(index, || format!("is given back an old copy of its disk, of its {}. run", life.run));
         self.at(up_again, Thing::Restart { node: index });

@@ -155,11 +155,12 @@ impl World<'_> {
         let running = process.replicas[group].as_mut().expect("only a running replica stores");
         let install = out.install.take().map(|install| running.collected.install(install));
         if let Some(stored) = running.stored.as_mut().filter(|_| install.is_some()) {
-            *stored = Stored::new(Image::new(), stored.cache_bytes_max());
+            *stored = Stored::new(Image::new(), Image::new(), stored.cache_bytes_max());
             running.replica.stored_in(stored.clone());
         }
         let stored = running.stored.clone();
-        for (replace, bulk) in [(true, install), (false, out.bulk.take())] {
+        let index_changes = if out.bulk.is_some() { running.replica.index_changes() } else { Vec::new() };
+        for (replace, bulk, index_changes) in [(true, install, Vec::new()), (false, out.bulk.take(), index_changes)] {
             let Some(bulk) = bulk else { continue };
             if replace {
                 self.met.insert("state installed");
@@ -170,9 +171,12 @@ impl World<'_> {
             match process.engine.back_mut().filter(|job| waits && !job.replace && job.group == group) {
                 Some(job) => {
                     job.changes.extend(bulk.changes);
+                    job.index_changes.extend(index_changes);
                     job.frontier = frontier;
                 }
-                None => process.engine.push_back(Job { group, replace, changes: bulk.changes, frontier, stored: stored.clone() }),
+                None => {
+                    process.engine.push_back(Job { group, replace, changes: bulk.changes, index_changes, frontier, stored: stored.clone() })
+                }
             }
         }
         if idle {

@@ -21,6 +21,8 @@ pub(crate) struct Local {
     pub(crate) may_start: bool,
     /// What the engine holds of the group durably.
     pub(crate) image: Image,
+    /// The stored index of that state.
+    pub(crate) index: Image,
     /// The last epoch whose beginning the engine holds.
     pub(crate) entered: Epoch,
     /// The epoch and ballot that its voter made durable.
@@ -41,15 +43,22 @@ impl Local {
             joins: id.is_none(),
             may_start: id.is_some(),
             image: Image::new(),
+            index: Image::new(),
             entered: Epoch(0),
             ballot: (Epoch(0), 0),
             mending: false,
         }
     }
 
+    /// Puts another state into the engine, without an index, and returns the one before.
+    pub(crate) fn replace_image(&mut self, image: Image) -> Image {
+        self.index.clear();
+        std::mem::replace(&mut self.image, image)
+    }
+
     /// Nothing is durable any more.
     pub(crate) fn wipe(&mut self) {
-        self.image.clear();
+        self.replace_image(Image::new());
         (self.joins, self.entered, self.ballot) = (true, Epoch(0), (Epoch(0), 0));
     }
 
@@ -158,6 +167,7 @@ pub(crate) struct Job {
     pub(crate) group: usize,
     pub(crate) replace: bool,
     pub(crate) changes: Vec<Change>,
+    pub(crate) index_changes: Vec<Change>,
     pub(crate) frontier: Frontier,
     /// Where the state machine sees these changes once they are written.
     pub(crate) stored: Option<Arc<Stored>>,
@@ -166,14 +176,23 @@ pub(crate) struct Job {
 impl Job {
     /// Applies the job to an image.
     pub(crate) fn apply(self, image: &mut Image) {
-        if self.replace {
-            image.clear();
-        }
-        for Change { key, value } in self.changes {
-            match value {
-                Some(value) => image.insert(key, value),
-                None => image.remove(&key),
-            };
-        }
+        write(image, self.replace, self.changes);
+    }
+
+    /// Applies the job to a stored index.
+    pub(crate) fn apply_to_index(&self, index: &mut Image) {
+        write(index, self.replace, self.index_changes.iter().cloned());
+    }
+}
+
+fn write(map: &mut Image, replace: bool, changes: impl IntoIterator<Item = Change>) {
+    if replace {
+        map.clear();
+    }
+    for Change { key, value } in changes {
+        match value {
+            Some(value) => map.insert(key, value),
+            None => map.remove(&key),
+        };
     }
 }

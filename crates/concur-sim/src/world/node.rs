@@ -244,6 +244,8 @@ impl Node {
         let frontier = job.frontier.clone();
         if let Some(stored) = &job.stored {
             job.clone().apply(&mut stored.entries());
+            stored.index.iter().for_each(|index| job.apply_to_index(&mut index.entries()));
+            job.apply_to_index(&mut local.index);
         }
         job.apply(&mut local.image);
         frontier

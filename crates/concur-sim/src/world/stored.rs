@@ -6,16 +6,22 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+/// The stores of a run are small, and must have an index all the same.
+const INDEX_ENTRIES_MIN: u64 = 8;
+
 /// One state in the engine: what a replica started from, or a snapshot that it installed, with the changes written since.
 #[derive(Debug)]
 pub(crate) struct Stored {
     entries: Mutex<BTreeMap<Bytes, Bytes>>,
+    /// The stored index of this state. It has none itself.
+    pub(crate) index: Option<Arc<Stored>>,
     cache_bytes_max: usize,
 }
 
 impl Stored {
-    pub(crate) fn new(entries: BTreeMap<Bytes, Bytes>, cache_bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { entries: Mutex::new(entries), cache_bytes_max })
+    pub(crate) fn new(entries: BTreeMap<Bytes, Bytes>, index: BTreeMap<Bytes, Bytes>, cache_bytes_max: usize) -> Arc<Self> {
+        let index = Some(Arc::new(Self { entries: Mutex::new(index), index: None, cache_bytes_max }));
+        Arc::new(Self { entries: Mutex::new(entries), index, cache_bytes_max })
     }
 
     pub(crate) fn entries(&self) -> MutexGuard<'_, BTreeMap<Bytes, Bytes>> {
@@ -31,6 +37,14 @@ impl StoredImage for Stored {
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
         self.entries().range::<[u8], _>((Included(from), Unbounded)).all(|(key, value)| visit(key, value));
         Ok(())
+    }
+
+    fn index(&self) -> Option<Arc<dyn StoredImage>> {
+        self.index.clone().map(|index| index as _)
+    }
+
+    fn index_entries_min(&self) -> u64 {
+        INDEX_ENTRIES_MIN
     }
 
     fn cache_bytes_max(&self) -> usize {

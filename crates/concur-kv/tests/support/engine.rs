@@ -1,0 +1,67 @@
+//! An engine in memory, for stores that read their image.
+
+use bytes::Bytes;
+use concur_core::{Change, Corrupt, StoredImage};
+use concur_kv::Kv;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+#[derive(Debug, Default)]
+pub struct Engine {
+    pub entries: Mutex<BTreeMap<Bytes, Bytes>>,
+    pub cache_bytes_max: usize,
+    pub scanned_bytes: Mutex<usize>,
+    pub index: Option<Arc<Engine>>,
+    pub index_entries_min: u64,
+}
+
+impl Engine {
+    pub fn write(&self, changes: Vec<Change>) {
+        let mut entries = self.entries.lock().unwrap();
+        for Change { key, value } in changes {
+            entries.remove(&key);
+            entries.extend(value.map(|value| (key, value)));
+        }
+    }
+}
+
+impl StoredImage for Engine {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt> {
+        Ok(self.entries.lock().unwrap().get(key).cloned())
+    }
+
+    fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
+        self.entries.lock().unwrap().range(Bytes::copy_from_slice(from)..).all(|(key, value)| {
+            *self.scanned_bytes.lock().unwrap() += value.len();
+            visit(key, value)
+        });
+        Ok(())
+    }
+
+    fn scan_keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<(), Corrupt> {
+        self.entries.lock().unwrap().range(Bytes::copy_from_slice(from)..).all(|(key, _)| visit(key));
+        Ok(())
+    }
+
+    fn index(&self) -> Option<Arc<dyn StoredImage>> {
+        self.index.clone().map(|index| index as _)
+    }
+
+    fn index_entries_min(&self) -> u64 {
+        self.index_entries_min
+    }
+
+    fn cache_bytes_max(&self) -> usize {
+        self.cache_bytes_max
+    }
+}
+
+pub fn assert_same(cold: &Kv, hot: &Kv) {
+    assert!(cold.image().eq(hot.image()));
+    let (from, to) = (hot.compacted(), hot.revision());
+    let Ok(expected) = hot.history(from, to) else { return };
+    let expected: Vec<_> = expected.collect();
+    assert_eq!(cold.history(from, to).unwrap().collect::<Vec<_>>(), expected);
+    assert!(cold.changes_between(from, to).unwrap().eq(hot.changes_between(from, to).unwrap()));
+    assert!(expected.iter().flat_map(|changes| changes.records).all(|record| cold.previous(record) == hot.previous(record)));
+}
