@@ -84,6 +84,9 @@ pub(crate) struct Serve {
     /// The cost of a hash of a password; each one more doubles it
     #[arg(long, env = "CONCUR_BCRYPT_COST", default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=31), value_name = "COST")]
     bcrypt_cost: u32,
+    /// Threads that run the namespaces, the node's own counted; a namespace never uses more than one
+    #[arg(long, env = "CONCUR_GROUP_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    group_threads: u16,
     /// Listen beyond this machine without TLS
     #[arg(long, env = "CONCUR_INSECURE")]
     insecure: bool,
@@ -152,6 +155,7 @@ impl Serve {
             },
             segment_bytes: self.log_segment_bytes,
             log_dsync: self.log_dsync,
+            group_threads: Some(self.group_threads.into()),
             distances: self.distance.iter().cloned().collect(),
             ..Serving::default()
         };
@@ -200,6 +204,7 @@ impl Serve {
             || self.initial_cluster_state == ClusterState::Existing
             || !self.distance.is_empty()
             || self.front.threads > 1
+            || self.group_threads > 1
     }
 
     /// What these flags say over a file, before it is checked.

@@ -1,8 +1,9 @@
 //! One node: opens its data directory, starts a replica of each of its groups, listens, and runs the driver.
 //!
-//! A node is one thread with one current-thread runtime, on which the front ends, consensus, the peers' links and the state machines all
-//! run; the engine writes on a thread of its own. [`Node::open`] does everything that can fail at the start (the directory, the log, the
-//! ports) and [`Node::run`] runs until told to stop.
+//! By default a node is one thread with one current-thread runtime, on which the front ends, consensus, the peers' links and the state
+//! machines all run; the engine writes on a thread of its own. A node of stores can spread its groups over more
+//! ([`Node::open_store_on_threads`]). [`Node::open`] does everything that can fail at the start (the directory, the log, the ports) and
+//! [`Node::run`] runs until told to stop.
 //!
 //! The data directory records the system it belongs to: names of members, and each group's strategy, order and voters. The node refuses to
 //! start under another description, since votes cast in one quorum system mean nothing in another. After a reconfiguration the stored state
@@ -16,6 +17,7 @@ pub(crate) mod error;
 pub(crate) mod files;
 pub(crate) mod ids;
 pub(crate) mod join;
+mod measure;
 mod open;
 mod options;
 pub(crate) mod peers;
@@ -27,6 +29,9 @@ pub use error::NodeError;
 #[cfg(feature = "serve")]
 pub(crate) use files::{check_state, last_alive_ms, note_last_alive};
 pub use ids::group_id;
+pub(crate) use measure::Measure;
+#[cfg(feature = "serve")]
+pub(crate) use measure::Synced;
 pub use options::{GroupOptions, NodeMember, NodeOptions};
 pub use peers::Local;
 pub use refuse::{EtcdDirectory, refuse_etcd};
@@ -35,7 +40,7 @@ pub use refuse::{EtcdDirectory, refuse_etcd};
 use crate::fronts::{Fronts, Given, listen};
 use crate::handle::Handle;
 use crate::handle::store::StoreHandle;
-use crate::node::driver::{Behind, Clock, Driver, Group, Nodes, Parts};
+use crate::node::driver::{Clock, Driver, Host, Parts, Reach, SharedBehind, Spread};
 use crate::node::peers::{Me, Peers};
 use concur_core::StateMachine;
 use concur_store::dir::DataDir;
@@ -43,20 +48,7 @@ use concur_store::engine::EngineEvent;
 use concur_store::log::{FileDisk, Log};
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-
-/// Receives the duration of each sync.
-pub(crate) type Measure = Box<dyn Fn(Synced, Duration)>;
-
-/// What a disk made durable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Synced {
-    /// The log.
-    Log,
-    /// The file of the storage engine.
-    Engine,
-}
 
 /// How the members reach one another.
 #[derive(Debug)]
@@ -72,11 +64,12 @@ pub enum Wires {
 pub struct Node<M: StateMachine> {
     options: NodeOptions,
     me: Me,
-    dir: DataDir,
+    spread: Spread<M>,
     log: Log<FileDisk>,
-    behind: Behind,
+    behind: SharedBehind,
+    /// Declared after its users: dropping it lets another process take the directory.
+    dir: DataDir,
     engine_events: mpsc::UnboundedReceiver<EngineEvent>,
-    groups: Vec<Group<M>>,
     handles: BTreeMap<String, Handle<M>>,
     clock: Clock,
     wires: Wires,
@@ -145,7 +138,7 @@ impl<M: StateMachine> Node<M> {
         (self.runs)(self, stop).await
     }
 
-    async fn run_here(self, stop: watch::Receiver<bool>) -> Result<(), NodeError> {
+    async fn run_here(self, mut stop: watch::Receiver<bool>) -> Result<(), NodeError> {
         let close = watch::Sender::new(false);
         let mut listening = tokio::task::JoinSet::<()>::new();
         tracing::info!(directory = %self.dir.root().display(), "opened the data directory");
@@ -168,13 +161,12 @@ impl<M: StateMachine> Node<M> {
             let (name, handles, stores) = (self.me.name.clone(), self.handles, self.stores);
             self.fronts.serve(Given { options: &self.options, identity, name, handles, stores }, &mut listening, close.subscribe())?;
         }
-        let driver = Driver::new(Parts {
-            clock: self.clock,
-            nodes: Nodes::default(),
-            groups: self.groups,
+        let Spread { groups, threads, hosted } = self.spread;
+        let parts = Parts {
+            threads,
             log: self.log,
             dir: self.dir,
-            behind: self.behind,
+            behind: self.behind.clone(),
             engine_events: self.engine_events,
             peers,
             synced: self.synced,
@@ -182,12 +174,13 @@ impl<M: StateMachine> Node<M> {
             reserve_bytes: self.options.reserve_bytes,
             stop_time_max: self.options.stop_time_max,
             ready: self.ready,
-        });
-        let drained = async move {
-            close.send_replace(true);
-            while listening.join_next().await.is_some() {}
+            stop: Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) }),
+            drained: Box::pin(async move {
+                close.send_replace(true);
+                while listening.join_next().await.is_some() {}
+            }),
         };
-        let mut running = std::pin::pin!(driver.run(stop, drained));
-        std::future::poll_fn(|cx| engine::unless_state_lost(|| running.as_mut().poll(cx))?).await
+        let host = Reach::Direct(Box::new(Host::start(parts, hosted)));
+        Driver::new(groups, self.behind, host, self.clock).run().await
     }
 }

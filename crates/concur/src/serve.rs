@@ -51,6 +51,8 @@ pub struct Serving {
     pub http: HttpRules,
     /// Limits of the client listeners.
     pub serve: ServeLimits,
+    /// How many threads run the namespaces, the node's own counted; if `None`, one. A namespace never uses more than one.
+    pub group_threads: Option<usize>,
     /// The round trips to members that are to seem far away, by name: what they send is heard as late as from there. For trying a system of
     /// several regions on one machine.
     pub distances: BTreeMap<String, Duration>,
@@ -106,8 +108,8 @@ impl System {
         let wires = Wires::Streams(tls.bind_peers(&peer).map_err(refused)?);
         let clients = tls.bind_clients(&client).map_err(refused)?;
         let pages = tls.bind_clients(&serving.listen_metrics).map_err(refused)?;
-        let node = Node::open_store(options, self.limits.quota_bytes, wires).map_err(refused)?.with_clients(clients).with_pages(pages);
-        let node = node.with_reads(self.read_levels());
+        let node = Node::open_store_on_threads(options, self.limits.quota_bytes, wires, serving.group_threads.unwrap_or(1));
+        let node = node.map_err(refused)?.with_clients(clients).with_pages(pages).with_reads(self.read_levels());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
         let (tell, told) = watch::channel(false);

@@ -6,6 +6,7 @@ use concur_proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::transport::{Channel, Endpoint};
 
@@ -42,11 +43,20 @@ impl Cluster {
     }
 
     pub(crate) fn spawn(&mut self, i: usize) {
-        let mut command = concur();
+        self.spawn_by(i, concur());
+    }
+
+    /// `command` runs the program with the arguments that are added to it.
+    pub(crate) fn spawn_by(&mut self, i: usize, mut command: Command) {
         command.args(["serve", "--name", &format!("n{i}"), "--log-segment-bytes", "1MiB", "--until-stdin-ends"]);
         command.arg("--config").arg(self.scratch.0.join("system.toml")).arg("--data-dir").arg(self.data_dir(i));
         command.envs(self.environment[i].iter().cloned());
         self.processes[i] = Some(Process::start(command, &self.log(i)));
+    }
+
+    /// Sets a variable for the later starts of a member.
+    pub(crate) fn set(&mut self, i: usize, name: &'static str, value: &str) {
+        self.environment[i].push((name, value.into()));
     }
 
     pub(crate) fn process(&mut self, i: usize) -> &mut Process {
@@ -72,6 +82,11 @@ impl Cluster {
 
     fn log(&self, i: usize) -> PathBuf {
         self.scratch.0.join(format!("n{i}.log"))
+    }
+
+    /// Everything that a member has logged, in all its runs.
+    pub(crate) fn said(&self, i: usize) -> String {
+        std::fs::read_to_string(self.log(i)).unwrap_or_default()
     }
 
     pub(crate) fn logs(&self) -> String {

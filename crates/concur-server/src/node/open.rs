@@ -1,6 +1,6 @@
 //! Opening a node: its data directory, its log and engine, and a replica of each of its groups.
 
-use super::driver::{Behind, Clock, Group, GroupTasks, StoreTasks, StoreTasksOptions, whole};
+use super::driver::{Behind, Clock, Group, SharedBehind, Spread, StoreTasks, StoreTasksOptions, spread, whole};
 use super::error::io;
 use super::ids::member_id;
 use super::peers::Me;
@@ -9,7 +9,7 @@ use crate::Identity;
 #[cfg(feature = "serve")]
 use crate::fronts::Fronts;
 use crate::handle::store::{StoreHandle, WatchRequests, urls};
-use crate::handle::{Handle, Pulse};
+use crate::handle::{Ask, Handle, Pulse};
 use crate::random::{random, random_run};
 use crate::watch::{Counts, Hub, HubLimits};
 use concur_core::{Ordering, Rng, StateMachine};
@@ -22,20 +22,19 @@ use concur_store::log::{Log, LogOptions};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 impl<M: StateMachine> Node<M> {
     /// Opens a node whose groups run state machines of any kind.
     pub fn open(options: NodeOptions, wires: Wires, make: impl Fn(&GroupOptions) -> M) -> Result<Self, NodeError> {
-        Self::open_with(options, wires, &make, &mut |_, _, _, _| None)
+        let (mut node, unstarted) = Self::open_directory(options, wires)?;
+        let groups = unstarted.into_iter().map(|group| group.start(&make));
+        node.spread = Spread::here(groups.collect::<Result<_, _>>()?);
+        Ok(node)
     }
 
-    fn open_with(
-        options: NodeOptions,
-        wires: Wires,
-        make: &dyn Fn(&GroupOptions) -> M,
-        furnish: Furnish<'_, M>,
-    ) -> Result<Self, NodeError> {
+    /// Opens everything but the replicas, and returns what each of them starts with.
+    fn open_directory(options: NodeOptions, wires: Wires) -> Result<(Self, Vec<Unstarted<M>>), NodeError> {
         refuse_etcd(&options.data_dir)?;
         let clock = Clock::start();
         let last_alive_ms = files::last_alive_ms(&options.data_dir).unwrap_or_else(|| clock.wall_ms());
@@ -78,7 +77,9 @@ impl<M: StateMachine> Node<M> {
         let name = &options.members[usize::from(options.me.0)].name;
         let started_as = if *name == place.name { String::new() } else { name.clone() };
         let identity = Identity { cluster: place.cluster, member: node };
-        let basics = Basics { identity, last_alive_ms, state_file: dir.state_file(), started_as: started_as.clone() };
+        let state_file = dir.state_file();
+        let basics =
+            Arc::new(Basics { options: options.clone(), clock, identity, last_alive_ms, state_file, started_as: started_as.clone() });
         let (cluster, name, level) = (place.cluster, place.name.clone(), FEATURE_LEVEL);
         let me = Me { cluster, token, name, node, start, client_urls, peer, level, started_as };
         let (mut opening, mut images, mut moved) = (Vec::new(), BTreeMap::new(), false);
@@ -114,30 +115,29 @@ impl<M: StateMachine> Node<M> {
                 }
             }
             let records = recovered.groups.remove(&membership.group.id).unwrap_or_default();
-            opening.push((membership, (Recovered { records, image }, stored)));
+            opening.push((membership, Recovered { records, image }, stored));
         }
         // Check before opening any group: another system's data would look like corruption.
         if place.joined.is_none() {
             files::check_system(&mut dir, &options, moved)?;
         }
-        let (mut groups, mut handles) = (Vec::new(), BTreeMap::new());
-        for (membership, recovered) in opening {
+        let (mut unstarted, mut handles) = (Vec::new(), BTreeMap::new());
+        for (membership, recovered, stored) in opening {
             let settings = options.settings(&membership, &me, place.joined.is_some());
-            let (handle, opened) =
-                open_group(&options, &membership.group, settings, recovered, make(&membership.group), &clock, &basics, furnish)?;
+            let (handle, asks) = Handle::new(options.pending_commands_max);
             handles.insert(membership.group.name.clone(), handle);
-            groups.push(opened);
+            unstarted.push(Unstarted { group: membership.group, settings, recovered, stored, asks, basics: basics.clone() });
         }
         let (behind, engine_events) = Behind::start(engine, images).map_err(io("cannot start the thread of the state engine"))?;
         let (stores, synced, ready) = (BTreeMap::new(), Vec::new(), watch::channel(false).0);
-        Ok(Self {
+        let node = Self {
             options,
             me,
             dir,
             log,
-            behind,
+            behind: SharedBehind::new(behind),
             engine_events,
-            groups,
+            spread: Spread::here(Vec::new()),
             handles,
             clock,
             wires,
@@ -147,14 +147,22 @@ impl<M: StateMachine> Node<M> {
             fronts: Fronts::default(),
             ready,
             runs: |node, stop| Box::pin(node.run_here(stop)),
-        })
+        };
+        Ok((node, unstarted))
     }
 }
 
 impl Node<Kv> {
     /// Opens a node whose groups are key-value stores.
     pub fn open_store(options: NodeOptions, quota_bytes: u64, wires: Wires) -> Result<Self, NodeError> {
-        let make = |group: &GroupOptions| {
+        Self::open_store_on_threads(options, quota_bytes, wires, 1)
+    }
+
+    /// The same, with the groups spread over `threads_max` threads, this one counted; never over more than there are groups.
+    ///
+    /// The log, the engine and the links stay one each, so the number may differ between starts and between members.
+    pub fn open_store_on_threads(options: NodeOptions, quota_bytes: u64, wires: Wires, threads_max: usize) -> Result<Self, NodeError> {
+        let make = move |group: &GroupOptions| {
             let ordering = match group.order {
                 Ordering::Total => concur_kv::Ordering::Total,
                 Ordering::Partial => concur_kv::Ordering::PerKey,
@@ -162,28 +170,33 @@ impl Node<Kv> {
             Kv::new(concur_kv::Config { ordering, quota_bytes, ..concur_kv::Config::default() })
         };
         #[cfg(feature = "serve")]
-        let (mut fronts, mut synced) = (Fronts::of_stores(&options)?, Vec::new());
-        let (mut stores, own) = (BTreeMap::new(), options.clone());
-        let mut furnish = |group: &GroupOptions, kv: &Kv, basics: &Basics, handle: &Handle<Kv>| -> Option<Box<dyn GroupTasks<Kv>>> {
-            let (store, pulse, watches) = StoreHandle::new(handle.clone(), own.store_limits());
+        let mut fronts = Fronts::of_stores(&options)?;
+        let (mut node, unstarted) = Self::open_directory(options, wires)?;
+        let mut starts = Vec::new();
+        for unstarted in unstarted {
+            let (group, basics) = (&unstarted.group, unstarted.basics.clone());
+            let (store, pulse, watches) = StoreHandle::new(node.handles[&group.name].clone(), node.options.store_limits());
             let counts = Arc::<Counts>::default();
             #[cfg(feature = "serve")]
-            synced.push(fronts.add(&own, group, basics.identity, &store, counts.clone()));
-            stores.insert(group.name.clone(), store);
-            Some(Box::new(store_tasks(&own, quota_bytes, basics, kv, pulse, watches, counts)))
-        };
-        let node = Self::open_with(options, wires, &make, &mut furnish)?;
+            node.synced.push(fronts.add(&node.options, group, basics.identity, &store, counts.clone()));
+            node.stores.insert(group.name.clone(), store);
+            starts.push(move || {
+                let mut group = unstarted.start(&make)?;
+                group.tasks = Some(Box::new(store_tasks(quota_bytes, &basics, group.local.replica.machine(), pulse, watches, counts)));
+                Ok(group)
+            });
+        }
+        node.spread = spread(starts, threads_max, &node.behind, node.clock)?;
         #[cfg(feature = "serve")]
-        let node = Self { fronts, synced, ..node };
-        Ok(Self { stores, ..node })
+        let node = Self { fronts, ..node };
+        Ok(node)
     }
 }
 
-/// Makes a group's background tasks before its replica starts, from the group, its state machine and what all such tasks need.
-type Furnish<'f, M> = &'f mut dyn FnMut(&GroupOptions, &M, &Basics, &Handle<M>) -> Option<Box<dyn GroupTasks<M>>>;
-
-/// What all background tasks need.
+/// What all groups need to start.
 struct Basics {
+    options: NodeOptions,
+    clock: Clock,
     identity: Identity,
     last_alive_ms: u64,
     state_file: PathBuf,
@@ -191,53 +204,49 @@ struct Basics {
     started_as: String,
 }
 
-/// Starts one group's replica.
-#[allow(clippy::too_many_arguments)]
-fn open_group<M: StateMachine>(
-    options: &NodeOptions,
-    group: &GroupOptions,
+/// What one group starts with. Unlike its replica, this can go to another thread.
+struct Unstarted<M> {
+    group: GroupOptions,
     settings: Settings,
-    (recovered, stored): (Recovered, EngineImage),
-    machine: M,
-    clock: &Clock,
-    basics: &Basics,
-    furnish: Furnish<'_, M>,
-) -> Result<(Handle<M>, Group<M>), NodeError> {
-    let logged_bytes = recovered.records.iter().map(|record| record.len() as u64).sum();
-    let begins = recovered.image.is_empty() && !settings.joins;
-    let mut out = Output::default();
-    let rng = Rng::new(random());
-    let start = || Replica::start_from(settings, recovered, Some(Arc::new(stored)), machine, clock.now(), clock.wall_ms(), rng, &mut out);
-    let started = engine::unless_state_lost(start)?;
-    let replica = started.map_err(|error| NodeError::Corrupt { group: group.name.clone(), error })?;
-    if begins {
-        // Store the membership from the start: recovery from this node alone needs it.
-        out.bulk.get_or_insert_with(|| whole(&replica));
-    }
-    let (handle, asks) = Handle::new(options.pending_commands_max);
-    let tasks = furnish(group, replica.machine(), basics, &handle);
-    let mut group = Group::new(group, basics.identity.cluster, options.dynamic, replica, out, tasks, asks);
-    group.logged_bytes = logged_bytes;
-    // The configuration need not say where clients reach this node; it knows.
-    let client_urls = urls(&options.members[usize::from(options.me.0)].client);
-    if !client_urls.is_empty() {
-        group.local.client_urls.insert(basics.identity.member, client_urls);
-    }
-    if !basics.started_as.is_empty() {
-        group.local.names.insert(basics.identity.member, basics.started_as.clone());
-    }
-    Ok((handle, group))
+    recovered: Recovered,
+    stored: EngineImage,
+    asks: mpsc::Receiver<Ask<M>>,
+    basics: Arc<Basics>,
 }
 
-fn store_tasks(
-    options: &NodeOptions,
-    quota_bytes: u64,
-    basics: &Basics,
-    kv: &Kv,
-    pulse: Arc<Pulse>,
-    watches: WatchRequests,
-    counts: Arc<Counts>,
-) -> StoreTasks {
+impl<M: StateMachine> Unstarted<M> {
+    /// Starts the group's replica, without background tasks.
+    fn start(self, make: &dyn Fn(&GroupOptions) -> M) -> Result<Group<M>, NodeError> {
+        let Self { group, settings, recovered, stored, asks, basics } = self;
+        let (options, clock, machine) = (&basics.options, basics.clock, make(&group));
+        let recovered_bytes = recovered.records.iter().map(|record| record.len() as u64).sum();
+        let begins = recovered.image.is_empty() && !settings.joins;
+        let mut out = Output::default();
+        let rng = Rng::new(random());
+        let start =
+            || Replica::start_from(settings, recovered, Some(Arc::new(stored)), machine, clock.now(), clock.wall_ms(), rng, &mut out);
+        let started = engine::unless_state_lost(start)?;
+        let replica = started.map_err(|error| NodeError::Corrupt { group: group.name.clone(), error })?;
+        if begins {
+            // Store the membership from the start: recovery from this node alone needs it.
+            out.bulk.get_or_insert_with(|| whole(&replica));
+        }
+        let mut group = Group::new(&group, basics.identity.cluster, options.dynamic, replica, out, asks);
+        group.recovered_bytes = recovered_bytes;
+        // The configuration need not say where clients reach this node; it knows.
+        let client_urls = urls(&options.members[usize::from(options.me.0)].client);
+        if !client_urls.is_empty() {
+            group.local.client_urls.insert(basics.identity.member, client_urls);
+        }
+        if !basics.started_as.is_empty() {
+            group.local.names.insert(basics.identity.member, basics.started_as.clone());
+        }
+        Ok(group)
+    }
+}
+
+fn store_tasks(quota_bytes: u64, basics: &Basics, kv: &Kv, pulse: Arc<Pulse>, watches: WatchRequests, counts: Arc<Counts>) -> StoreTasks {
+    let options = &basics.options;
     // This must precede the first request, which would otherwise find auth off and be admitted.
     pulse.auth().observe(kv.auth());
     // Streams that need a leader end after three election timeouts without one, as in etcd.

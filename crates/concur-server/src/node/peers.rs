@@ -128,14 +128,18 @@ impl Peers {
         self.links.flush()
     }
 
-    /// Appends the received messages to `into`, without blocking.
-    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, into: &mut Vec<FromPeer>) -> bool {
-        let before = into.len();
+    /// Ends all links once a peer has said that this node's disk is an old copy.
+    pub(crate) fn heed_refusal(&mut self) {
         if !self.silenced && lock(&self.standing).is_silenced() {
             self.silenced = true;
             self.links.close();
             self.connected.clear();
         }
+    }
+
+    /// Appends the received messages to `into`, without blocking.
+    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, into: &mut Vec<FromPeer>) -> bool {
+        let before = into.len();
         let _ = self.inbox.poll_recv_many(cx, into, INBOX_MAX);
         for event in &into[before..] {
             match event {

@@ -16,7 +16,7 @@ use concur_store::engine::{
     EngineCommand, EngineError, EngineEvent, EngineImage, EngineOptions, EngineRead, EngineThread, RedbEngine, Refused, Write,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
@@ -36,6 +36,21 @@ struct Gathered {
     mark: Bytes,
     /// The changes are the whole state.
     whole: bool,
+}
+
+/// The one [`Behind`] of a node, for all its threads: they share its bound, and none overtakes another's commands.
+#[derive(Clone)]
+pub(crate) struct SharedBehind(Arc<Mutex<Behind>>);
+
+impl SharedBehind {
+    pub(crate) fn new(behind: Behind) -> Self {
+        Self(Arc::new(Mutex::new(behind)))
+    }
+
+    /// Never held across an await. A thread that panics with it stops the node, and leaves only whole commands behind.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Behind> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Everything that the engine has still to write.

@@ -96,6 +96,19 @@ pub(crate) struct Facts {
     logged_waits: Option<String>,
 }
 
+/// What the node as a whole goes by.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Condition {
+    /// The group knows who proposes.
+    pub(crate) led: bool,
+    /// Its configuration does not list this node.
+    pub(crate) removed: bool,
+    /// It was told to leave, and has nothing left to do.
+    pub(crate) settled: bool,
+    /// The epoch of what is stored, and how much of it.
+    pub(crate) stored_at: (u64, u64),
+}
+
 /// The numbers of a group's members, and the nodes to which they belong.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Numbers {
@@ -187,11 +200,11 @@ pub(crate) struct Group<M: StateMachine> {
     pub(crate) local: LocalReplica<M>,
     pub(crate) tasks: Option<Box<dyn GroupTasks<M>>>,
     pub(crate) out: Output,
-    /// Bytes that were logged since the last checkpoint, and how many are enough for the next.
-    pub(crate) logged_bytes: u64,
-    pub(crate) checkpoint_at: u64,
-    /// How much the engine held at the last checkpoint.
-    pub(crate) checkpoint_stored: (u64, u64),
+    /// Bytes of the records that the replica started with, and how many are enough for a checkpoint.
+    pub(crate) recovered_bytes: u64,
+    pub(crate) checkpoint_bytes: u64,
+    /// The condition that the host knows.
+    reported: Condition,
     asks: mpsc::Receiver<Ask<M>>,
     asked: Vec<Ask<M>>,
     changed: bool,
@@ -202,6 +215,20 @@ impl<M: StateMachine> LocalReplica<M> {
     pub(crate) fn offer(&mut self, event: Event) {
         self.offered = true;
         self.replica.offer(event);
+    }
+
+    /// Offers an event that comes from a node, if that has a number in this group.
+    pub(crate) fn offer_from(&mut self, node: u64, event: impl FnOnce(ReplicaId) -> Event) {
+        if let Some(id) = self.numbers.id(node) {
+            self.offer(event(id));
+        }
+    }
+
+    /// Takes in the numbers of a configuration that a peer knows, unless the replica has come as far.
+    pub(crate) fn hear_of(&mut self, configuration: &Configuration) {
+        if configuration.epoch > self.epoch() {
+            self.numbers.learn(configuration);
+        }
     }
 
     /// Asks the replica on behalf of `waiter`.
@@ -316,7 +343,6 @@ impl<M: StateMachine> Group<M> {
         dynamic: bool,
         replica: Replica<M>,
         out: Output,
-        tasks: Option<Box<dyn GroupTasks<M>>>,
         asks: mpsc::Receiver<Ask<M>>,
     ) -> Self {
         let mut local = LocalReplica {
@@ -346,11 +372,11 @@ impl<M: StateMachine> Group<M> {
         local.request(Waiter::Nobody, first);
         Self {
             local,
-            tasks,
+            tasks: None,
             out,
-            logged_bytes: 0,
-            checkpoint_at: options.checkpoint_bytes,
-            checkpoint_stored: (0, 0),
+            recovered_bytes: 0,
+            checkpoint_bytes: options.checkpoint_bytes,
+            reported: Condition::default(),
             asks,
             asked: Vec::new(),
             changed: true,
@@ -480,8 +506,16 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
+    /// The group's condition, if it changed since the last call.
+    pub(crate) fn take_condition(&mut self) -> Option<Condition> {
+        let local = &self.local;
+        let (led, settled) = (local.facts.leader.is_some(), local.stopping && self.is_settled());
+        let condition = Condition { led, removed: local.is_removed(), settled, stored_at: local.facts.stored_at };
+        (std::mem::replace(&mut self.reported, condition) != condition).then_some(condition)
+    }
+
     /// Whether nobody waits here, and nothing is left that only this replica can do.
-    pub(crate) fn is_settled(&self) -> bool {
+    fn is_settled(&self) -> bool {
         let local = &self.local;
         let leads = local.replica.settings().strategy.traits.has_leader && local.facts.leader == Some(local.me());
         let alone = local.voters().len() == 1;

@@ -1,6 +1,8 @@
-//! Nodes that spread their clients over four threads.
+//! Nodes that spread their clients over four threads; `groups` has those that spread their namespaces.
 
+#[path = "../common/mod.rs"]
 mod common;
+mod groups;
 
 use common::cluster::{Cluster, channel, runtime};
 use common::{LOOK_INTERVAL, PATIENCE, Process, Scratch, free, tail};

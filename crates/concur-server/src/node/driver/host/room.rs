@@ -8,11 +8,9 @@
 //! is whole. A start in the meantime finds the old file and the log. The reserve is often enough for that, so a small state is durable
 //! again at once, and the start of an epoch with it.
 
-use super::group::Wanted;
-use super::state::{Driver, PAUSE, Room};
+use super::state::{Host, PAUSE};
+use crate::node::driver::exchange::{Fullness, Notice};
 use crate::node::error::NodeError;
-use concur_core::StateMachine;
-use concur_replica::Bulk;
 use concur_store::engine::{EngineCommand, EngineError};
 use std::time::{Duration, Instant};
 
@@ -26,30 +24,31 @@ const ENGINE_BYTES_MIN: u64 = 24 << 20;
 /// How many bytes of changes a node holds in memory for a stalled engine. Then it stops.
 const STALLED_BYTES_MAX: usize = 512 << 20;
 
-impl Room {
+impl Host {
     /// Counts changes that cannot go to the disk. A node refuses its own clients meanwhile, but applies what other members propose.
-    pub(super) fn hold_in_memory(&mut self, bulk: &Bulk, why: &str) -> Result<(), EngineError> {
-        self.stalled_bytes += bulk.changes.iter().filter_map(|change| Some(change.key.len() + change.value.as_ref()?.len())).sum::<usize>();
-        if self.stalled_bytes <= STALLED_BYTES_MAX {
-            return Ok(());
+    pub(super) fn hold_in_memory(&mut self, bytes: usize) {
+        // A driver may report before it hears that the engine writes again.
+        if self.engine_failed.is_some() {
+            self.room.stalled_bytes += bytes;
         }
-        let message = format!("{why}, and the limit is {} MiB. Check the disk, then start this node again", STALLED_BYTES_MAX >> 20);
-        Err(EngineError { operation: "hold more changes in memory", full: self.engine_full, message })
     }
-}
 
-impl<M: StateMachine> Driver<M> {
+    /// Fails if too many such changes are held.
+    pub(super) fn check_memory(&self) -> Result<(), EngineError> {
+        let Some(why) = self.engine_failed.as_ref().filter(|_| self.room.stalled_bytes > STALLED_BYTES_MAX) else { return Ok(()) };
+        let message = format!("{why}, and the limit is {} MiB. Check the disk, then start this node again", STALLED_BYTES_MAX >> 20);
+        Err(EngineError { operation: "hold more changes in memory", full: self.room.engine_full, message })
+    }
+
     /// The engine takes no more commands. The node refuses writes until an operator restarts it.
     pub(super) fn engine_gone(&mut self, error: &EngineError) {
-        if self.parts.behind.has_failed() {
+        if self.parts.behind.lock().has_failed() {
             return;
         }
         for (group, wanted) in std::mem::take(&mut self.upkeep).waiting.into_values() {
-            if let Wanted::View(view) = wanted {
-                self.views.gone(group, view);
-            }
+            self.give_up(group, wanted);
         }
-        self.parts.behind.leave_engine();
+        self.parts.behind.lock().leave_engine();
         self.engine_stalled(&EngineError { full: false, ..error.clone() });
     }
 
@@ -94,18 +93,16 @@ impl<M: StateMachine> Driver<M> {
         self.show_fullness();
     }
 
-    /// Shows clients and operators whether anything is refused, and why.
+    /// Tells the drivers whether anything is refused, and why.
     pub(super) fn show_fullness(&mut self) {
         let is_full = self.room.is_full();
-        let refuses = is_full || self.engine_failed.is_some() || self.parts.behind.is_overfull();
-        for group in &mut self.parts.groups {
-            group.refuse_growth(refuses);
-            group.local.replica.engine_waits(self.engine_failed.is_some());
-            group.local.facts.errors.clear();
-            if is_full {
-                group.local.facts.errors.push("the disk is full".into());
-            }
-            group.local.facts.errors.extend(self.engine_failed.iter().chain(&self.refused).cloned());
+        let refuses = is_full || self.engine_failed.is_some() || self.parts.behind.lock().is_overfull();
+        let full = is_full.then(|| "the disk is full".to_owned());
+        let errors = full.iter().chain(&self.engine_failed).chain(&self.refused).cloned().collect();
+        let fullness = Fullness { refuses, engine_waits: self.engine_failed.is_some(), errors };
+        if fullness != self.shown {
+            self.shown = fullness.clone();
+            self.notify_all(Notice::Fullness(fullness));
         }
     }
 
@@ -118,9 +115,7 @@ impl<M: StateMachine> Driver<M> {
         let free = self.parts.dir.free_bytes().unwrap_or(0);
         if self.room.anew_at.is_some_and(|at| now >= at || free > self.room.tried_bytes + FREED_BYTES) {
             (self.room.anew_at, self.room.tried_bytes) = (None, free);
-            if let Err(error) = self.parts.behind.then(EngineCommand::Rewrite(free)) {
-                self.engine_gone(&error);
-            }
+            self.with_engine(|behind| behind.then(EngineCommand::Rewrite(free)));
         }
         let segment_bytes = self.parts.log.segment_bytes();
         if self.room.log_full && free >= segment_bytes {
@@ -141,10 +136,11 @@ impl<M: StateMachine> Driver<M> {
     /// The engine has tried to write a new file.
     pub(super) fn engine_rewritten(&mut self, result: Result<(), EngineError>) {
         match result {
-            _ if self.parts.behind.has_failed() => {}
+            _ if self.parts.behind.lock().has_failed() => {}
             Ok(()) => {
                 tracing::info!("the state engine was written again and is complete");
                 (self.engine_failed, self.room.pause, self.room.stalled_bytes) = (None, PAUSE, 0);
+                self.show_fullness();
             }
             Err(error) if error.full => {
                 tracing::warn!("the disk has too little space to write the state engine again: {error}");

@@ -3,11 +3,14 @@
 //! Peers keep dialling a removed node for a while, so that it learns of its removal and hands over waiting requests. A node that all its
 //! groups have removed answers for the same time, and then stops by itself.
 
-use super::state::Driver;
-use crate::node::error::NodeError;
-use crate::node::peers::{Listed, Peer, Told};
-use concur_core::StateMachine;
+use super::state::Host;
+use crate::node::driver::exchange::Notice;
+use crate::node::ids::member_id;
+use crate::node::peers::{Peer, Told};
+use concur_core::GroupId;
+use concur_peers::Configuration;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a removed node keeps answering, and how long the others keep talking to it: until it has stopped.
@@ -17,30 +20,13 @@ const TALKED_TO: Duration = Duration::from_secs(30);
 /// How often the node asks an unknown peer for the membership.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-impl<M: StateMachine> Driver<M> {
-    /// Takes in what configurations changed in the last steps.
-    pub(super) fn reconfigure(&mut self) -> Result<(), NodeError> {
-        let mut changed = false;
-        for group in &mut self.parts.groups {
-            let Some(configuration) = group.out.configuration.take() else { continue };
-            changed = true;
-            let local = &mut group.local;
-            local.numbers.learn(&configuration);
-            if configuration.epoch.0 > 0 {
-                let members: Vec<String> = configuration.members.iter().map(|m| format!("{} ({})", m.name, m.role.word())).collect();
-                tracing::info!(
-                    namespace = local.name,
-                    epoch = configuration.epoch.0,
-                    strategy = configuration.strategy,
-                    members = members.join(", "),
-                    "the membership or the strategy changed"
-                );
-            }
-        }
-        if changed {
+impl Host {
+    /// Takes in the configuration that a group has applied.
+    pub(super) fn reconfigure(&mut self, group: GroupId, configuration: Arc<Configuration>) {
+        if let Some(listed) = self.membership.listed.iter_mut().find(|listed| listed.id == group && listed.configuration != configuration) {
+            listed.configuration = configuration;
             self.keep_peers();
         }
-        Ok(())
     }
 
     /// An unknown peer called. If it joined while this node was away, it knows the current membership.
@@ -61,18 +47,16 @@ impl<M: StateMachine> Driver<M> {
         }
         let mut members = BTreeMap::new();
         for (id, configuration) in told.configurations {
-            let group = self.parts.groups.iter_mut().find(|group| group.local.id == id);
-            let Some(local) = group.map(|group| &mut group.local) else { continue };
-            if configuration.epoch <= local.replica.settings().config.epoch {
+            if !self.membership.listed.iter().any(|listed| listed.id == id && listed.configuration.epoch < configuration.epoch) {
                 continue;
             }
-            local.numbers.learn(&configuration);
             for member in &configuration.members {
-                let node = local.numbers.node(member.id);
+                let node = member_id(told.cluster, &member.name);
                 let (name, address) = (member.name.clone(), member.peer.clone());
                 let peer = Peer { node, name, address, votes: member.role.votes(), incarnation: member.incarnation };
                 members.insert(node, peer);
             }
+            self.notify(id, Notice::Later(id, Box::new(configuration)));
         }
         if !members.is_empty() {
             self.membership.told = members;
@@ -82,25 +66,19 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Dials and accepts the members of all groups.
-    fn keep_peers(&mut self) {
+    pub(super) fn keep_peers(&mut self) {
         let mut wanted: BTreeMap<u64, Peer> = BTreeMap::new();
-        let mut listed = Vec::new();
-        for group in &self.parts.groups {
-            let configuration = group.local.replica.settings().configuration.clone();
-            for member in &configuration.members {
-                let node = group.local.numbers.node(member.id);
-                let entry = wanted.entry(node).or_insert_with(|| Peer {
-                    node,
-                    name: member.name.clone(),
-                    address: member.peer.clone(),
-                    votes: false,
-                    incarnation: 0,
-                });
-                entry.votes |= member.role.votes();
-                entry.incarnation = entry.incarnation.max(if member.role.votes() { member.incarnation } else { 0 });
-            }
-            let per_key = group.local.replica.settings().order == concur_core::Ordering::Partial;
-            listed.push(Listed { id: group.local.id, namespace: group.local.name.clone(), per_key, configuration });
+        for member in self.membership.listed.iter().flat_map(|listed| &listed.configuration.members) {
+            let node = member_id(self.parts.peers.cluster(), &member.name);
+            let entry = wanted.entry(node).or_insert_with(|| Peer {
+                node,
+                name: member.name.clone(),
+                address: member.peer.clone(),
+                votes: false,
+                incarnation: 0,
+            });
+            entry.votes |= member.role.votes();
+            entry.incarnation = entry.incarnation.max(if member.role.votes() { member.incarnation } else { 0 });
         }
         let now = Instant::now();
         let membership = &mut self.membership;
@@ -114,16 +92,15 @@ impl<M: StateMachine> Driver<M> {
         let leaving = membership.left.values().map(|(peer, _)| peer.clone());
         let told = membership.told.values().cloned();
         let peers = wanted.into_values().chain(leaving).chain(told).collect();
-        self.parts.peers.keep(peers, listed);
+        self.parts.peers.keep(peers, membership.listed.clone());
     }
 
     /// Drops peers that were removed long ago, and checks whether this node is one of them.
-    pub(super) fn look_at_membership(&mut self) {
-        let now = Instant::now();
+    pub(super) fn look_at_membership(&mut self, now: Instant) {
         if self.membership.left.values().any(|(_, since)| now.duration_since(*since) >= TALKED_TO) {
             self.keep_peers();
         }
-        let removed = self.parts.groups.iter().all(|group| group.local.is_removed()) && !self.parts.groups.is_empty();
+        let removed = self.groups.values().all(|group| group.condition.removed) && !self.groups.is_empty();
         match self.membership.removed_at {
             None if removed => {
                 tracing::warn!("this node was removed from the cluster: it stops in {} s", LEAVING.as_secs());
