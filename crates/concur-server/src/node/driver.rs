@@ -74,11 +74,19 @@ impl<M: StateMachine> Driver<M> {
         if wake < self.timer.deadline().into_std() || self.timer.is_elapsed() || wake > self.timer.deadline().into_std() + TICK {
             self.timer.as_mut().reset(wake.into());
         }
-        poll_fn(|cx| match self.take(cx) {
-            Ok(false) => self.timer.as_mut().poll(cx).map(Ok),
-            came => Poll::Ready(came.map(drop)),
+        let mut has_rested = false;
+        poll_fn(|cx| {
+            if self.take(cx)? || self.timer.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Ok::<_, NodeError>(()));
+            }
+            has_rested = true;
+            Poll::Pending
         })
         .await?;
+        // The other tasks have had their turn, and another look at the sockets would only delay a lone request.
+        if has_rested && self.groups.iter().map(|group| group.local.waiting()).sum::<usize>() <= 1 {
+            return Ok(());
+        }
         tokio::task::yield_now().await;
         poll_fn(|cx| Poll::Ready(self.take(cx).map(drop))).await
     }
@@ -100,7 +108,7 @@ impl<M: StateMachine> Driver<M> {
             group.local.now = now;
             any |= group.poll(cx, &self.nodes);
         }
-        while let Poll::Ready(Read { group, view, part }) = self.views.poll(cx) {
+        while let Poll::Ready(Read { group, view, part }) = self.views.poll(cx)? {
             any = true;
             self.local(group).offer(Event::View(view, part));
         }

@@ -247,6 +247,11 @@ impl<M: StateMachine> Unstarted<M> {
 
 fn store_tasks(quota_bytes: u64, basics: &Basics, kv: &Kv, pulse: Arc<Pulse>, watches: WatchRequests, counts: Arc<Counts>) -> StoreTasks {
     let options = &basics.options;
+    match kv.started_from_index() {
+        Ok(true) => tracing::info!("started from the stored index"),
+        Ok(false) => {}
+        Err(why) => tracing::info!("read every value, because the stored index cannot be used: {why}"),
+    }
     // This must precede the first request, which would otherwise find auth off and be admitted.
     pulse.auth().observe(kv.auth());
     // Streams that need a leader end after three election timeouts without one, as in etcd.

@@ -222,6 +222,7 @@ fn make(options: &NodeOptions, root: &Path, cluster: u64, files: &[Examined<'_>]
     let owner = Owner { cluster, node, name: name.clone(), incarnation: wall_ms, salt: random(), level: FEATURE_LEVEL };
     let dir = DataDir::open(root, &owner)?;
     let mut engine = RedbEngine::open(&dir.state_file(), CACHE_BYTES)?;
+    engine.pack()?;
     // Leases could not be renewed since.
     let logged_ms = files.iter().filter_map(|(_, _, held)| held.logged_ms()).max().unwrap_or(0);
     let mut restored = Vec::new();

@@ -3,7 +3,7 @@
 //! It writes the `log`, passes envelopes between the links and the drivers, takes the engine's reports (`upkeep`), and decides for the whole
 //! node: whom it talks to (`membership`), what it refuses (`room`), whether it is ready, and how it ends (`stop`).
 //!
-//! A failure of the log stops the node at once: after a failed sync the disk's contents are unknown. So does an error on any thread. When the
+//! A failure of the log stops the node at once: after a failed sync the disk's contents are unknown. So do an error on any thread and a damaged engine. When the
 //! disk is full, the node refuses commands that take space, releases its reserve, and still serves reads and deletions. An engine that ran
 //! out of space writes a new file when there is room; until then the log keeps what it lacks. Any other failure of the engine lasts until a
 //! restart.
@@ -117,7 +117,7 @@ impl Host {
             self.sync_at = next_sync(now);
             self.sync()?;
         }
-        self.check_memory()?;
+        self.check_engine()?;
         self.look_for_room(now)?;
         if !*self.parts.ready.borrow() && self.refused.is_none() && self.groups.values().all(|group| group.condition.led) {
             self.parts.ready.send_replace(true);

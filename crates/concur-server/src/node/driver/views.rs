@@ -27,7 +27,7 @@ struct Reader {
     parts: mpsc::Receiver<ViewPart>,
     /// Whether the replica waits for a part.
     wanted: bool,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle<Result<(), EngineError>>>,
 }
 
 impl Drop for Reader {
@@ -50,9 +50,9 @@ impl Views {
     pub(crate) fn open(&mut self, group: GroupId, view: u64, engine: Arc<dyn EngineRead>, bytes_max: usize) {
         let (sender, parts) = mpsc::channel(PARTS_AHEAD_MAX);
         let run = move || {
-            if let Err(error) = read(engine.as_ref(), group, bytes_max, &sender) {
+            read(engine.as_ref(), group, bytes_max, &sender).inspect_err(|error| {
                 tracing::warn!("stopped sending a snapshot to a member, because the state cannot be read: {error}");
-            }
+            })
         };
         match thread::Builder::new().name("engine-view".into()).spawn(run) {
             Ok(thread) => drop(self.readers.insert((group, view), Reader { parts, wanted: true, thread: Some(thread) })),
@@ -79,15 +79,16 @@ impl Views {
         self.gone.push((group, view));
     }
 
-    /// A part that a replica waits for.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Read> {
+    /// A part that a replica waits for. Fails if the state is damaged.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Read, EngineError>> {
         for (&(group, view), reader) in self.readers.iter_mut().filter(|(_, reader)| reader.wanted) {
             if let Poll::Ready(part) = reader.parts.poll_recv(cx) {
                 reader.wanted = false;
-                return Poll::Ready(Read { group, view, part });
+                let failed = reader.thread.take_if(|_| part.is_none()).and_then(|ended| ended.join().ok()?.err());
+                return Poll::Ready(failed.filter(EngineError::is_damage).map_or(Ok(Read { group, view, part }), Err));
             }
         }
-        self.gone.pop().map_or(Poll::Pending, |(group, view)| Poll::Ready(Read { group, view, part: None }))
+        self.gone.pop().map_or(Poll::Pending, |(group, view)| Poll::Ready(Ok(Read { group, view, part: None })))
     }
 
     /// Closes the views that are not needed.

@@ -33,16 +33,20 @@ impl Host {
         }
     }
 
-    /// Fails if too many such changes are held.
-    pub(super) fn check_memory(&self) -> Result<(), EngineError> {
+    /// Fails if too many such changes are held, or if the engine's file is damaged.
+    pub(super) fn check_engine(&self) -> Result<(), EngineError> {
+        self.room.damage.clone().map_or(Ok(()), Err)?;
         let Some(why) = self.engine_failed.as_ref().filter(|_| self.room.stalled_bytes > STALLED_BYTES_MAX) else { return Ok(()) };
         let message = format!("{why}, and the limit is {} MiB. Check the disk, then start this node again", STALLED_BYTES_MAX >> 20);
         Err(EngineError { operation: "hold more changes in memory", full: self.room.engine_full, message })
     }
 
-    /// The engine takes no more commands. The node refuses writes until an operator restarts it.
+    /// The engine takes no more commands. The node refuses writes until an operator restarts it; after damage it stops.
     pub(super) fn engine_gone(&mut self, error: &EngineError) {
-        if self.parts.behind.lock().has_failed() {
+        if error.is_damage() {
+            self.room.damage = Some(error.clone());
+        }
+        if error.is_damage() || self.parts.behind.lock().has_failed() {
             return;
         }
         for (group, wanted) in std::mem::take(&mut self.upkeep).waiting.into_values() {

@@ -120,12 +120,24 @@ pub(crate) struct Room {
     pub(crate) tried_bytes: u64,
     /// How much was applied since the engine stalled.
     pub(crate) stalled_bytes: usize,
+    /// The engine has found its file damaged.
+    pub(crate) damage: Option<concur_store::engine::EngineError>,
 }
 
 impl Room {
     pub(crate) fn new(now: Instant) -> Self {
         let (log_full, engine_full, reserve_used) = (false, false, false);
-        Self { log_full, engine_full, reserve_used, look_at: now, anew_at: None, pause: PAUSE, tried_bytes: 0, stalled_bytes: 0 }
+        Self {
+            log_full,
+            engine_full,
+            reserve_used,
+            look_at: now,
+            anew_at: None,
+            pause: PAUSE,
+            tried_bytes: 0,
+            stalled_bytes: 0,
+            damage: None,
+        }
     }
 
     pub(crate) fn is_full(&self) -> bool {
