@@ -77,6 +77,7 @@ impl Reader {
     }
 
     /// The next `n` bytes, as a slice without a copy.
+    #[inline]
     pub fn slice(&mut self, n: usize) -> Result<Bytes, Malformed> {
         if n > self.left() {
             return Err(Malformed { what: "length" });
@@ -87,6 +88,7 @@ impl Reader {
     }
 
     /// The next byte.
+    #[inline]
     pub fn byte(&mut self) -> Result<u8, Malformed> {
         let b = *self.bytes.get(self.at).ok_or(Malformed { what: "byte" })?;
         self.at += 1;
@@ -105,6 +107,7 @@ impl Reader {
     }
 
     /// A variable-length unsigned integer (LEB128, at most ten bytes).
+    #[inline]
     pub fn varint(&mut self) -> Result<u64, Malformed> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
@@ -121,6 +124,7 @@ impl Reader {
     }
 
     /// The number of elements that follow, each of which takes at least `least` bytes.
+    #[inline]
     pub fn count(&mut self, least: usize) -> Result<usize, Malformed> {
         let n = usize::try_from(self.varint()?).map_err(|_| Malformed { what: "count" })?;
         if n.saturating_mul(least.max(1)) > self.left() {
@@ -153,6 +157,7 @@ pub fn encoded(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 }
 
 /// Appends a variable-length unsigned integer.
+#[inline]
 pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push((value as u8 & 0x7f) | 0x80);
@@ -164,9 +169,11 @@ pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
 macro_rules! fixed {
     ($($t:ty),*) => {$(
         impl Wire for $t {
+            #[inline]
             fn put(&self, out: &mut Vec<u8>) {
                 out.extend_from_slice(&self.to_le_bytes());
             }
+            #[inline]
             fn get(r: &mut Reader) -> Result<Self, Malformed> {
                 Ok(<$t>::from_le_bytes(r.array()?))
             }
@@ -176,34 +183,42 @@ macro_rules! fixed {
 fixed!(u8, u16, u32, i64);
 
 impl Wire for u64 {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(*self, out);
     }
+    #[inline]
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         r.varint()
     }
 }
 
 impl Wire for u128 {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_le_bytes());
     }
+    #[inline]
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         Ok(Self::from_le_bytes(r.array()?))
     }
 }
 
 impl Wire for () {
+    #[inline]
     fn put(&self, _: &mut Vec<u8>) {}
+    #[inline]
     fn get(_: &mut Reader) -> Result<Self, Malformed> {
         Ok(())
     }
 }
 
 impl Wire for bool {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(*self));
     }
+    #[inline]
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         match r.byte()? {
             0 => Ok(false),
@@ -214,10 +229,12 @@ impl Wire for bool {
 }
 
 impl Wire for Bytes {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(self.len() as u64, out);
         out.extend_from_slice(self);
     }
+    #[inline]
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let n = r.count(1)?;
         r.slice(n)

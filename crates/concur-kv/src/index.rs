@@ -5,12 +5,15 @@
 //!
 //! A full leaf is split in half, unless keys come in a *run*, each right after the one before. A run fills whole leaves, each allocated once.
 
+mod key;
+
+use self::key::{Fence, compare, preload};
 use crate::hash::hash;
 use crate::record::{RECORD_OVERHEAD_BYTES, View};
 use crate::{LeaseId, Revision};
 use concur_core::Malformed;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Bound::{Excluded, Unbounded};
 
 /// A leaf with more keys, or with more bytes of keys, is split.
 const LEAF_KEYS_MAX: usize = 64;
@@ -125,7 +128,7 @@ impl Versions {
 #[derive(Debug)]
 pub(crate) struct Index {
     /// The number of each leaf, by the least key that it may hold. That of the first is empty, so every key has a leaf.
-    numbers: BTreeMap<Box<[u8]>, usize>,
+    numbers: BTreeMap<Fence, usize>,
     leaves: Vec<Leaf>,
     unused: Vec<usize>,
     /// The leaf that was changed last. Neighbouring keys are often written together.
@@ -154,7 +157,7 @@ struct Leaf {
 impl Index {
     pub(crate) fn new() -> Self {
         Self {
-            numbers: BTreeMap::from([(Box::default(), 0)]),
+            numbers: BTreeMap::from([(Fence::from(&[][..]), 0)]),
             leaves: vec![Leaf::default()],
             unused: Vec::new(),
             last: 0,
@@ -199,7 +202,7 @@ impl Index {
     pub(crate) fn append(&mut self, key: &[u8], version: &Version) -> Result<bool, Malformed> {
         let leaf = &mut self.leaves[self.last];
         let end = leaf.ends.len();
-        if end == 0 || leaf.key(end - 1) < key {
+        if end == 0 || compare(leaf.key(end - 1), key).is_lt() {
             if !leaf.has_room(key) {
                 self.split(end, key, true);
             }
@@ -269,12 +272,20 @@ impl Index {
 
     fn number(&self, key: &[u8]) -> usize {
         let last = &self.leaves[self.last];
-        let is_there = !last.ends.is_empty() && last.key(0) <= key && last.below.as_deref().is_none_or(|below| key < below);
-        if is_there { self.last } else { self.search(key).1 }
+        let is_there = !last.ends.is_empty()
+            && compare(last.key(0), key).is_le()
+            && last.below.as_deref().is_none_or(|below| compare(key, below).is_lt());
+        if is_there {
+            return self.last;
+        }
+        let number = self.search(key).1;
+        preload(&self.leaves[number].ends);
+        preload(&self.leaves[number].bytes);
+        number
     }
 
     fn search(&self, key: &[u8]) -> (&[u8], usize) {
-        let (least, number) = self.numbers.range::<[u8], _>((Unbounded, Included(key))).next_back().expect("every key has a leaf");
+        let (least, number) = self.numbers.range(..=Fence::from(key)).next_back().expect("every key has a leaf");
         (least, *number)
     }
 
@@ -306,7 +317,7 @@ impl Index {
         if goes_up || !is_run {
             leaf.trim();
         }
-        self.add_leaf(least, upper);
+        self.add_leaf(&least, upper);
         if goes_up {
             return at - cut;
         }
@@ -314,9 +325,9 @@ impl Index {
         at
     }
 
-    fn add_leaf(&mut self, least: Box<[u8]>, leaf: Leaf) {
+    fn add_leaf(&mut self, least: &[u8], leaf: Leaf) {
         self.last = self.unused.pop().unwrap_or(self.leaves.len());
-        self.numbers.insert(least, self.last);
+        self.numbers.insert(least.into(), self.last);
         if let Some(unused) = self.leaves.get_mut(self.last) { *unused = leaf } else { self.leaves.push(leaf) }
     }
 }
@@ -334,12 +345,12 @@ impl Leaf {
     /// Where the key is, or where it belongs.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.ends.len());
-        if high > 0 && self.key(high - 1) < key {
+        if high > 0 && compare(self.key(high - 1), key).is_lt() {
             return Err(high); // Keys often come in order.
         }
         while low < high {
             let middle = low.midpoint(high);
-            match self.key(middle).cmp(key) {
+            match compare(self.key(middle), key) {
                 std::cmp::Ordering::Less => low = middle + 1,
                 std::cmp::Ordering::Equal => return Ok(middle),
                 std::cmp::Ordering::Greater => high = middle,

@@ -70,6 +70,9 @@ pub struct Settings {
     /// How many bytes may be applied while a snapshot is on its way to a peer. Whatever follows the snapshot is kept for the peer; beyond
     /// this limit the transfer starts again.
     pub transfer_held_bytes_max: u64,
+    /// How many bytes are applied before a step hands out their changes. Above 0, the driver must take the rest from time to time
+    /// ([`Replica::take_owed`](crate::Replica::take_owed)).
+    pub bulk_bytes_min: u64,
     /// How many bytes of applied batches are kept for followers. A follower that lags further needs a snapshot.
     pub feed_bytes_max: usize,
     /// How many decisions a member may lag and still count as caught up. A member that lags by no more than what came in the last election
@@ -119,6 +122,7 @@ impl Settings {
             session_ttl: Duration::from_secs(600),
             transfer_bytes_max: 256 << 10,
             transfer_held_bytes_max: 256 << 20,
+            bulk_bytes_min: 0,
             close_instances_max: 1024,
             absence_max: None,
             level: FEATURE_LEVEL,

@@ -1,6 +1,6 @@
 //! Keep: the changes of applied commands go to the engine in the background. The whole image serves snapshots and transfers.
 //!
-//! If the state machine reports its changes, the replica collects them after every step. If it reports its whole state instead, the replica
+//! If the state machine reports its changes, the replica collects them after a step. If it reports its whole state instead, the replica
 //! asks it only once for each write of the engine: the driver calls [`Replica::take_owed`] when the engine has room. The step itself hands
 //! out changes only if something waits for them, such as the start of an epoch. Until the engine has the changes the log keeps them, since
 //! it is truncated only up to what the engine holds durably.
@@ -19,7 +19,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.keeping.owed = true;
-        if self.keeping.everything && !self.hurried {
+        let is_little = self.window.passed_bytes().abs_diff(self.keeping.handed_bytes) < self.settings.bulk_bytes_min;
+        let gathers = is_little && !self.unstored && !self.keeping.waits;
+        if (self.keeping.everything || gathers) && !self.hurried {
             return;
         }
         let next = self.bulk();
@@ -50,7 +52,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// See [`StateMachine::index_changes`]. Call it after the writes of the last step.
     pub fn index_changes(&mut self) -> Vec<Change> {
-        self.machine.index_changes()
+        if self.keeping.owed { Vec::new() } else { self.machine.index_changes() }
     }
 
     /// Whether the replica has a state. A member that joins has none until its first snapshot.
@@ -64,16 +66,22 @@ impl<M: StateMachine> Replica<M> {
         self.keeping.waits = waits;
     }
 
-    /// The changes that the engine lacks, from a state machine that reports its whole state; `None` for any other, whose changes the steps
-    /// hand out. This goes through the whole state, so call it when the engine has room, after the writes of the last step.
+    /// The changes that no step has handed out; call it after the writes of the last. If the machine
+    /// [reports everything](Self::reports_everything), this goes through its whole state, so wait until the engine has room.
     pub fn take_owed(&mut self) -> Option<Bulk> {
-        (self.keeping.everything && self.keeping.owed).then(|| self.bulk())
+        self.keeping.owed.then(|| self.bulk())
+    }
+
+    /// Whether the state machine reports its whole state instead of its changes.
+    pub fn reports_everything(&self) -> bool {
+        self.keeping.everything
     }
 
     /// The changes since the last call.
     fn bulk(&mut self) -> Bulk {
         let reported = self.machine.changes();
         self.keeping.handed_out(&reported);
+        self.keeping.handed_bytes = self.window.passed_bytes();
         let (mark, urgent) = (self.sequencer.mark(), std::mem::take(&mut self.hurried));
         let (executed, reconfigured) = (self.executed.changes(), std::mem::take(&mut self.unstored));
         if self.keeping.everything {

@@ -138,6 +138,13 @@ impl<M: StateMachine> Node<M> {
         (self.runs)(self, stop).await
     }
 
+    /// Like [`run`](Self::run), on a runtime that it makes on this thread, until `stop` is ready. `ready` is called when the node first is.
+    /// This is the quicker way: the node is a task, which the runtime reaches without a system call.
+    pub fn run_until(self, ready: impl FnOnce() + 'static, stop: impl Future<Output = ()> + 'static) -> Result<(), NodeError> {
+        let ((tell, told), is_ready) = (watch::channel(false), self.ready());
+        run_as_task((self.runs)(self, told), (is_ready, Box::new(ready)), (Box::pin(stop), tell))
+    }
+
     async fn run_here(self, mut stop: watch::Receiver<bool>) -> Result<(), NodeError> {
         let close = watch::Sender::new(false);
         let mut listening = tokio::task::JoinSet::<()>::new();
@@ -183,4 +190,26 @@ impl<M: StateMachine> Node<M> {
         let host = Reach::Direct(Box::new(Host::start(parts, hosted)));
         Driver::new(groups, self.behind, host, self.clock).run().await
     }
+}
+
+/// Not generic, so that the runtime's loop is compiled with this crate.
+fn run_as_task(
+    node: Runs,
+    (mut is_ready, ready): (watch::Receiver<bool>, Box<dyn FnOnce()>),
+    (stop, tell): (Pin<Box<dyn Future<Output = ()>>>, watch::Sender<bool>),
+) -> Result<(), NodeError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default());
+    let runtime = runtime.map_err(error::io("cannot start a runtime"))?;
+    runtime.spawn_local(async move {
+        if is_ready.wait_for(|ready| *ready).await.is_ok() {
+            ready();
+        }
+    });
+    runtime.spawn_local(async move {
+        stop.await;
+        let _ = tell.send(true);
+        // Keeps the signal given until the node has seen it.
+        tell.closed().await;
+    });
+    runtime.block_on(runtime.spawn_local(node)).unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
 }

@@ -17,7 +17,6 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// How a member runs as a process of its own.
 #[derive(Debug, Clone, Default)]
@@ -110,22 +109,7 @@ impl System {
         let pages = tls.bind_clients(&serving.listen_metrics).map_err(refused)?;
         let node = Node::open_store_on_threads(options, self.limits.quota_bytes, wires, serving.group_threads.unwrap_or(1));
         let node = node.map_err(refused)?.with_clients(clients).with_pages(pages).with_reads(self.read_levels());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
-        let (tell, told) = watch::channel(false);
-        let mut is_ready = node.ready();
-        runtime.spawn(async move {
-            if is_ready.wait_for(|ready| *ready).await.is_ok() {
-                ready();
-            }
-        });
-        runtime.spawn(async move {
-            stop.await;
-            let _ = tell.send(true);
-            // Keeps the signal given until the node has seen it.
-            tell.closed().await;
-        });
-        runtime.block_on(node.run(told)).map_err(refused)
+        node.run_until(ready, stop).map_err(refused)
     }
 
     /// Runs one member in this program, with key-value stores. The others run elsewhere.

@@ -9,6 +9,8 @@ pub(crate) struct Keeping {
     pub(crate) everything: bool,
     /// Something was applied that was not handed to the engine.
     pub(crate) owed: bool,
+    /// How many bytes had been applied when changes were handed out last.
+    pub(crate) handed_bytes: u64,
     /// The engine can take nothing for now.
     pub(crate) waits: bool,
 }

@@ -197,10 +197,9 @@ impl FileDisk {
 
     fn file(&mut self, id: u64) -> io::Result<&File> {
         use std::collections::btree_map::Entry;
-        let path = self.path(id);
         match self.open.entry(id) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
-            Entry::Vacant(entry) => Ok(entry.insert(options(self.direct).open(path)?)),
+            Entry::Vacant(entry) => Ok(entry.insert(options(self.direct).open(segment_path(&self.directory, id))?)),
         }
     }
 }

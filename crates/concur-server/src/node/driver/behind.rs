@@ -133,7 +133,7 @@ impl Behind {
         command.map_or(Ok(()), |command| self.then(command))
     }
 
-    /// Takes what no step hands out: the index, and the state of a machine that reports everything, if it changed. With `now`, that state only
+    /// Takes what no step hands out: the latest changes, and the index. With `now`, a machine that reports everything is asked only
     /// if it is time, and the engine idle.
     pub(crate) fn take_owed<M: StateMachine>(
         &mut self,
@@ -142,7 +142,8 @@ impl Behind {
         now: Option<Instant>,
     ) -> Result<(), EngineError> {
         let is_busy = || self.failed || !self.commands.is_empty() || self.engine.queued_bytes() > 0;
-        let rests = now.is_some_and(|now| self.rests.get(&group).is_some_and(|until| now < *until) || is_busy());
+        let rests =
+            replica.reports_everything() && now.is_some_and(|now| self.rests.get(&group).is_some_and(|until| now < *until) || is_busy());
         let began = Instant::now();
         if !rests && let Some(bulk) = replica.take_owed() {
             let ended = Instant::now();

@@ -52,7 +52,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Hands the engine the state of machines that report everything: when it is time, or at once without `now`.
+    /// Hands the engine what no step has handed out. Without `now`, even where that takes long.
     pub(super) fn store_owed(&mut self, now: Option<Instant>) {
         self.with_engine(|behind, groups| {
             groups.iter_mut().try_for_each(|group| behind.take_owed(group.local.id, &mut group.local.replica, now))

@@ -31,6 +31,8 @@ use tower_service::Service;
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
 /// The node closes a framed connection that brought no byte for so many ping intervals.
 const SILENT_INTERVALS_MAX: u32 = 8;
+/// The driver gets so large an envelope before the next is read: the sender of a snapshot hears of each chunk, and keeps the socket full.
+const LARGE_BYTES: usize = 512 << 10;
 /// For how many callers the node remembers why it refused them.
 const REFUSALS_MAX: usize = 64;
 
@@ -206,8 +208,12 @@ impl Accepting {
                     _ => {}
                 }
             }
+            let is_large = envelopes.iter().any(|envelope| envelope.len() >= LARGE_BYTES);
             if !self.deliver(from, envelopes, log_durable).await {
                 return Ok(());
+            }
+            if is_large {
+                tokio::task::yield_now().await;
             }
             tokio::select! {
                 biased;
