@@ -153,20 +153,23 @@ impl Cluster {
         let Some(id) = self.nodes.last().and_then(|node| node.entry.id) else { return Ok(()) };
         let server = &self.nodes[0].client;
         load::runtime()?.block_on(async { Members::through(server)?.remove(id, CHANGED_WITHIN).await })?;
-        self.end_guard();
         if let Some(mut node) = self.nodes.pop() {
+            let guarded = self.renew_guard();
             end(&mut node.process);
+            guarded?;
             drop(fs::remove_dir_all(self.dir.join(&node.name)));
         }
-        self.renew_guard()
+        Ok(())
     }
 
     /// Kills a node and starts it again; returns how long it took from then until it acknowledged a put.
     pub(crate) fn restart(&mut self, start: Start, place: usize) -> Result<Duration, BenchError> {
-        self.end_guard();
-        end(&mut self.nodes[place].process);
+        let mut node = self.nodes.remove(place);
+        let guarded = self.renew_guard();
+        end(&mut node.process);
+        guarded?;
         let began = Instant::now();
-        self.nodes[place] = Node::start(start, place, self.nodes[place].entry.clone())?;
+        self.nodes.insert(place, Node::start(start, place, node.entry)?);
         self.renew_guard()?;
         self.wait_for(place, CHANGED_WITHIN)?;
         Ok(began.elapsed())
@@ -184,17 +187,19 @@ impl Cluster {
 
     /// Runs this many busy processes beside the nodes, each competing for a core.
     pub(crate) fn keep_busy(&mut self, processes: usize) -> Result<(), BenchError> {
-        self.end_guard();
-        self.busy.iter_mut().for_each(end);
-        self.busy.clear();
+        let mut before = std::mem::take(&mut self.busy);
+        let guarded = self.renew_guard();
+        before.iter_mut().for_each(end);
+        guarded?;
         for _ in 0..processes {
             let mut command = Command::new("sh");
             command.args(["-c", "while :; do :; done"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
             own_group(&mut command);
             let started = command.spawn().map_err(|error| BenchError::Failed(format!("a busy process cannot start: {error}")))?;
             self.busy.push(started);
+            self.renew_guard()?;
         }
-        self.renew_guard()
+        Ok(())
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
@@ -248,7 +253,6 @@ impl Cluster {
 
     /// Starts the shell that ends the present nodes when this process is gone, in place of the one for fewer nodes.
     fn renew_guard(&mut self) -> Result<(), BenchError> {
-        self.end_guard();
         let remove =
             if self.keep { ":" } else { "for i in 1 2 3 4 5; do rm -rf -- \"$dir\" 2>/dev/null && break; done; rmdir -- \"${dir%/*}\"" };
         let script = format!("dir=$1; shift; read -r _; kill -9 \"$@\" 2>/dev/null; {remove}");
@@ -259,6 +263,8 @@ impl Cluster {
         own_group(&mut command);
         let guard =
             command.spawn().map_err(|error| BenchError::Failed(format!("the shell that guards the nodes cannot start: {error}")))?;
+        // The old one goes last, so that an interrupt always finds a guard.
+        self.end_guard();
         self.guard = Some(guard);
         Ok(())
     }
