@@ -164,6 +164,11 @@ pub trait EngineRead: Send + Sync {
         true
     }
 
+    /// Whether [`Engine::verify`] has nothing left to do.
+    fn is_verified(&self) -> bool {
+        true
+    }
+
     /// Waits for the result of [`Engine::verify`].
     fn await_verified(&self) -> Result<(), EngineError> {
         Ok(())

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use concur_core::GroupId;
 use redb::{CompactionError, Database, Durability, Error, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction};
 
-use self::error::{caught, error};
+use self::error::error;
 pub use self::shared::EngineImage;
 use self::shared::Shared;
 pub use self::tables::ENGINE_FORMAT_VERSION;
@@ -106,7 +106,7 @@ impl RedbEngine {
     }
 
     fn of((database, file): (Database, PacedFile), path: &Path, cache_bytes: usize) -> Self {
-        let (shared, path) = (Arc::new(Shared::new(database)), path.to_owned());
+        let (shared, path) = (Arc::new(Shared::new(database, path)), path.to_owned());
         Self { shared, installs: BTreeMap::new(), begun: BTreeMap::new(), format: PLAIN_FORMAT, file, path, cache_bytes }
     }
 
@@ -145,7 +145,7 @@ impl RedbEngine {
         for (map, _) in maps(source.list_tables().map_err(error("read"))?) {
             let (mut from, mut more) = (Vec::new(), true);
             while more {
-                let part = caught(|| read::part(&source, &map, &mut from)).map_err(error("read"))?;
+                let part = self.shared.noting(|| read::part(&source, &map, &mut from)).map_err(error("read"))?;
                 let bulk: Bulk = part.into_iter().map(|(key, value)| (key, Some(value))).collect();
                 other.transact(false, |transaction| other.put(transaction, &map, &bulk))?;
                 more = !bulk.is_empty();
@@ -221,7 +221,7 @@ impl RedbEngine {
         let unverified = || EngineError { operation: "write", full: false, message: "its file is not verified yet".into() };
         self.shared.verified.get().ok_or_else(unverified)?.clone()?;
         let transaction = self.begin(durable)?;
-        caught(|| change(&transaction)).map_err(error("write"))?;
+        self.shared.noting(|| change(&transaction)).map_err(error("write"))?;
         self.commit(transaction)
     }
 
@@ -255,7 +255,8 @@ impl Engine for RedbEngine {
         if let Some(verified) = self.shared.verified.get() {
             return verified.clone();
         }
-        let verified = open::checked(&self.path, self.cache_bytes).map_err(error("open")).and_then(|(database, file)| {
+        let unreadable = |source| EngineError { operation: EngineError::DAMAGED, ..error("open")(source) };
+        let verified = open::checked(&self.path, self.cache_bytes).map_err(unreadable).and_then(|(database, file)| {
             self.change_to(Arc::new(database), file);
             self.prepare()
         });

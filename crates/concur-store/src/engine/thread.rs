@@ -325,14 +325,14 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
                 (self.report)(EngineEvent::Told(number, done));
             }
             EngineCommand::Defragment(number, free_bytes) => {
-                if self.stalled || self.engine.is_viewed() || self.engine.rewrite(free_bytes).is_err() {
+                if self.stalled || self.engine.is_viewed() || self.rewrite(free_bytes)?.is_err() {
                     return self.carry_out(EngineCommand::Compact(number));
                 }
                 self.synced();
                 (self.report)(EngineEvent::Told(number, true));
             }
             EngineCommand::Rewrite(free_bytes) => {
-                let rewritten = self.engine.rewrite(free_bytes);
+                let rewritten = self.rewrite(free_bytes)?;
                 if rewritten.is_ok() {
                     self.stalled = false;
                     self.synced();
@@ -349,6 +349,14 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
             }
         }
         Ok(None)
+    }
+
+    /// The engine outlives every failure to write a new file, but for damage of the old one.
+    fn rewrite(&mut self, free_bytes: u64) -> Result<Result<(), EngineError>, EngineError> {
+        match self.engine.rewrite(free_bytes) {
+            Err(error) if error.is_damage() => Err(error),
+            rewritten => Ok(rewritten),
+        }
     }
 
     /// Calls the engine, and goes on if it is only stalled.

@@ -7,8 +7,11 @@
 //! | --- | --- |
 //! | 4 bytes | CRC-32 of the last key and of all that follows |
 //! | varint | the number of the body; 0 if there is none |
-//! | varint, bytes | the keys: for each, three varints (bytes shared with the key before, further bytes, bytes of the value), and the further bytes |
+//! | varint, bytes | the keys: for each, three varints (twice the bytes shared with the key before, further bytes, bytes of the value), and the further bytes |
 //! | the rest | the values, or a CRC-32 of each 4 KiB of the body |
+//!
+//! A removed value stays in its body until the others fit into fewer pages. The first varint of the next key is odd then, and a fourth says
+//! how many bytes to skip.
 
 use std::ops::Range;
 
@@ -16,9 +19,10 @@ use concur_core::wire::put_varint;
 use redb::Error;
 
 /// Two heads fit into one of redb's pages.
-const HEAD_BYTES: usize = 1900;
+pub(super) const HEAD_BYTES: usize = 1900;
 /// redb gives a large value pages of its own, a power of two of them, with a few bytes before it.
-const BODY_BYTES: usize = (32 << 10) - 32;
+const BODY_BYTES: usize = (32 << 10) - BEFORE_BODY_BYTES;
+const BEFORE_BODY_BYTES: usize = 32;
 const SECTION_BYTES: usize = 4 << 10;
 
 /// How much a new block takes.
@@ -26,6 +30,8 @@ const SECTION_BYTES: usize = 4 << 10;
 pub(super) enum Size {
     /// As much as fits into a head: for entries that are overwritten, since each change writes the block again.
     Small,
+    /// A good half of that: for a small block that overflows.
+    Half,
     /// A full body: for entries that are written once.
     Large,
 }
@@ -44,17 +50,25 @@ impl Builder {
     }
 
     pub(super) fn has_room(&self, size: Size, value_bytes: usize) -> bool {
-        has_room(size, self.keys.len(), self.values.len() + value_bytes)
+        has_room(size, self.keys.len(), self.values.len(), value_bytes)
     }
 
     /// Adds an entry after all others.
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.push_key(key, 0, value.len());
+        self.values.extend_from_slice(value);
+    }
+
+    /// Adds only the key, for a body that exists.
+    pub(super) fn push_key(&mut self, key: &[u8], skipped_bytes: usize, value_bytes: usize) {
         let shared = self.last.iter().zip(key).take_while(|(a, b)| a == b).count();
-        for number in [shared, key.len() - shared, value.len()] {
+        for number in [2 * shared + usize::from(skipped_bytes > 0), key.len() - shared, value_bytes] {
             put_varint(number as u64, &mut self.keys);
         }
+        if skipped_bytes > 0 {
+            put_varint(skipped_bytes as u64, &mut self.keys);
+        }
         self.keys.extend_from_slice(&key[shared..]);
-        self.values.extend_from_slice(value);
         key.clone_into(&mut self.last);
     }
 
@@ -64,15 +78,22 @@ impl Builder {
 
     /// The head and its checksum, given the number under which the values are stored as a body.
     pub(super) fn head(&self, body: Option<u64>) -> (Vec<u8>, u32) {
+        let checksums = self.values.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes());
+        if body.is_some() { self.head_with(body, &checksums.collect::<Vec<_>>()) } else { self.head_with(None, &self.values) }
+    }
+
+    /// The same for the body of another head.
+    pub(super) fn head_like(&self, other: &Head<'_>) -> (Vec<u8>, u32) {
+        self.head_with(other.body, other.rest)
+    }
+
+    fn head_with(&self, body: Option<u64>, rest: &[u8]) -> (Vec<u8>, u32) {
         let mut head = Vec::with_capacity(2 * HEAD_BYTES);
         head.extend([0; 4]);
         put_varint(body.unwrap_or(0), &mut head);
         put_varint(self.keys.len() as u64, &mut head);
         head.extend_from_slice(&self.keys);
-        match body {
-            Some(_) => head.extend(self.values.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes())),
-            None => head.extend_from_slice(&self.values),
-        }
+        head.extend_from_slice(rest);
         let checksum = checksum(&self.last, &head[4..]);
         head[..4].copy_from_slice(&checksum.to_le_bytes());
         (head, checksum)
@@ -112,9 +133,10 @@ impl<'a> Head<'a> {
         while !rest.is_empty() {
             let mut next = || {
                 let (shared, further, value) = (varint(&mut rest)?, varint(&mut rest)?, varint(&mut rest)?);
-                key.truncate(shared as usize);
+                let start = if shared % 2 == 0 { end } else { end.checked_add(varint(&mut rest)? as usize)? };
+                key.truncate(shared as usize / 2);
                 key.extend_from_slice(rest.split_off(..further as usize)?);
-                Some(end..end.checked_add(value as usize)?)
+                Some(start..start.checked_add(value as usize)?)
             };
             let place = next().ok_or_else(changed)?;
             end = place.end;
@@ -133,10 +155,15 @@ impl<'a> Head<'a> {
         }
     }
 
+    /// Whether a body of so many bytes would take as many pages as this one.
+    pub(super) fn is_worth_its_body(&self, kept_bytes: usize) -> bool {
+        self.body.is_some() && kept_bytes > HEAD_BYTES && pages(kept_bytes) >= self.rest.len() / 4
+    }
+
     /// Whether a large block could take one more value.
     pub(super) fn has_room(&self, value_bytes: usize) -> bool {
         let held = if self.body.is_some() { self.rest.len() / 4 * SECTION_BYTES } else { self.rest.len() };
-        has_room(Size::Large, self.keys.len(), held + value_bytes)
+        has_room(Size::Large, self.keys.len(), held, value_bytes)
     }
 }
 
@@ -164,11 +191,20 @@ impl<'a> Values<'a> {
     }
 }
 
-fn has_room(size: Size, keys_bytes: usize, values_bytes: usize) -> bool {
+fn has_room(size: Size, keys_bytes: usize, held_bytes: usize, value_bytes: usize) -> bool {
+    let values_bytes = held_bytes + value_bytes;
     match size {
         Size::Small => keys_bytes + values_bytes <= HEAD_BYTES,
-        Size::Large => keys_bytes < HEAD_BYTES && values_bytes <= BODY_BYTES,
+        Size::Half => keys_bytes + values_bytes <= HEAD_BYTES * 2 / 3,
+        Size::Large if keys_bytes < HEAD_BYTES / 2 => values_bytes <= BODY_BYTES,
+        // The keys of twice as many values would not fit.
+        Size::Large => keys_bytes < HEAD_BYTES && pages(values_bytes) == pages(held_bytes),
     }
+}
+
+/// How many pages a body takes.
+fn pages(bytes: usize) -> usize {
+    (BEFORE_BODY_BYTES + bytes).div_ceil(SECTION_BYTES).next_power_of_two()
 }
 
 fn checksum(last: &[u8], head: &[u8]) -> u32 {

@@ -4,7 +4,7 @@
 //! its damage. That reads all values. A *preview* serves readers in the meantime: the same file, opened so that it cannot change, of which
 //! only the heads were verified. They vouch for everything that is read.
 //!
-//! A note beside the file stays until all is verified. So a start after one that found damage has no preview, and fails.
+//! A note beside the file stays until all is verified, and is made again when a read fails. So a start after a run that found damage has no preview, and fails.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -55,6 +55,6 @@ fn has_sound_heads(database: &Database) -> Result<bool, Error> {
     Ok(agree && maps.iter().all(|(map, _)| verify_heads(&transaction, map).is_ok()))
 }
 
-fn note(path: &Path) -> PathBuf {
+pub(super) fn note(path: &Path) -> PathBuf {
     path.with_extension("unverified")
 }

@@ -1,5 +1,7 @@
 //! What other threads see of the engine.
 
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
@@ -8,8 +10,8 @@ use concur_core::{Corrupt, GroupId, StoredImage};
 use redb::{Database, Error, ReadTransaction, ReadableDatabase, ReadableTable};
 
 use super::error::{caught, error};
-use super::read;
 use super::tables::{GROUPS, Map};
+use super::{open, read};
 use crate::engine::{EngineError, EngineRead, Entries, View};
 
 #[derive(Debug)]
@@ -19,6 +21,7 @@ pub(super) struct Shared {
     /// The result of checking every page.
     pub(super) verified: OnceLock<Result<(), EngineError>>,
     pub(super) is_packed: AtomicBool,
+    note: PathBuf,
 }
 
 /// One generation of a group's state, with all that is written to it later. It is empty before it is begun and after it is replaced.
@@ -35,12 +38,18 @@ pub struct EngineImage {
 struct Viewed {
     transaction: ReadTransaction,
     map: Map,
+    note: PathBuf,
     _open: Arc<Database>,
 }
 
 impl Shared {
-    pub(super) fn new(database: Database) -> Self {
-        Self { database: RwLock::new(Arc::new(database)), verified: OnceLock::new(), is_packed: AtomicBool::new(false) }
+    pub(super) fn new(database: Database, path: &Path) -> Self {
+        Self {
+            database: RwLock::new(Arc::new(database)),
+            verified: OnceLock::new(),
+            is_packed: AtomicBool::new(false),
+            note: open::note(path),
+        }
     }
 
     pub(super) fn database(&self) -> RwLockReadGuard<'_, Arc<Database>> {
@@ -53,7 +62,12 @@ impl Shared {
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&ReadTransaction) -> Result<T, Error>) -> Result<T, Error> {
         let database = self.database();
-        caught(|| read(&database.begin_read()?))
+        self.noting(|| read(&database.begin_read()?))
+    }
+
+    /// Runs code that reads the file. If it fails, the next start verifies everything first.
+    pub(super) fn noting<T>(&self, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        noting(&self.note, run)
     }
 }
 
@@ -78,12 +92,16 @@ impl EngineRead for Shared {
         let database = self.database().clone();
         let transaction = database.begin_read().map_err(error("read"))?;
         let Some((map, mark)) = state(&transaction, group).map_err(error("read"))? else { return Ok(None) };
-        let viewed = Arc::new(Viewed { transaction, map, _open: database });
+        let viewed = Arc::new(Viewed { transaction, map, note: self.note.clone(), _open: database });
         Ok(Some(View::new(mark, move || Ok(viewed.clone().entries()))))
     }
 
     fn is_packed(&self) -> bool {
         self.is_packed.load(Ordering::Relaxed)
+    }
+
+    fn is_verified(&self) -> bool {
+        self.verified.get().is_some_and(Result::is_ok)
     }
 
     fn await_verified(&self) -> Result<(), EngineError> {
@@ -98,7 +116,7 @@ impl Viewed {
         Box::new(std::iter::from_fn(move || {
             if part.len() == 0 {
                 let mut at = from.take()?;
-                match caught(|| read::part(&self.transaction, &self.map, &mut at)) {
+                match noting(&self.note, || read::part(&self.transaction, &self.map, &mut at)) {
                     Ok(next) => (from, part) = (Some(at), next.into_iter()),
                     Err(source) => return Some(Err(error("read")(source))),
                 }
@@ -153,4 +171,8 @@ fn state(transaction: &ReadTransaction, group: GroupId) -> Result<Option<(Map, B
     let groups = transaction.open_table(GROUPS)?;
     let found = ReadableTable::get(&groups, group.0)?;
     Ok(found.map(|found| (Map::state(group, found.value().0), Bytes::copy_from_slice(found.value().1))))
+}
+
+fn noting<T>(note: &Path, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    caught(run).inspect_err(|_| drop(File::create(note)))
 }

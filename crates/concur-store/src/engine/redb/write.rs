@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use redb::{Error, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
-use super::block::{Builder, Head, Size, changed};
+use super::block::{Builder, HEAD_BYTES, Head, Size, changed};
 use super::tables::{Map, Raw, SUMS};
 use crate::engine::Bulk;
 
@@ -112,13 +112,38 @@ impl<'t> Blocks<'t> {
     /// Applies the changes that fall into a block. Returns the others, which lie above the last.
     fn change<'c>(&mut self, mut changes: &'c [Change<'c>]) -> Result<&'c [Change<'c>], Error> {
         while let Some((first, _)) = changes.first() {
-            let Some(last) = self.heads.range(*first..)?.next().transpose()?.map(|(last, _)| last.value().to_vec()) else { break };
+            let found = self.heads.range(*first..)?.next().transpose()?.map(|(last, head)| (last.value().to_vec(), head.value().to_vec()));
+            let Some((last, head)) = found else { break };
             let (within, later) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last[..]).max(1));
-            self.merge(&last, within, if within.iter().any(|(_, value)| value.is_some()) { Size::Small } else { Size::Large })?;
+            match within.iter().filter_map(|(key, value)| Some(key.len() + (*value)?.len())).reduce(|all, bytes| all + bytes) {
+                Some(added) => self.merge(&last, within, if head.len() + added > HEAD_BYTES { Size::Half } else { Size::Small })?,
+                None => self.remove(&last, &Head::read(&last, &head)?, within)?,
+            }
             self.finish_block()?;
             changes = later;
         }
         Ok(changes)
+    }
+
+    /// Removes entries of a block; from its head alone, unless the body would take fewer pages.
+    fn remove(&mut self, last: &[u8], head: &Head<'_>, gone: &[Change<'_>]) -> Result<(), Error> {
+        let (mut end, mut kept_bytes) = (0, 0);
+        head.walk(|key, place| {
+            if gone.binary_search_by_key(&key, |(key, _)| key).is_err() {
+                self.next.push_key(key, place.start - end, place.len());
+                (end, kept_bytes) = (place.end, kept_bytes + place.len());
+            }
+            Ok(true)
+        })?;
+        if !head.is_worth_its_body(kept_bytes) {
+            self.next.clear();
+            return self.merge(last, gone, Size::Large);
+        }
+        if self.next.last != last {
+            self.heads.remove(last)?;
+        }
+        self.added = self.added.wrapping_sub(head.checksum.into());
+        self.store_head(self.next.head_like(head))
     }
 
     /// Adds entries above all others, first to the last block if that has room.
@@ -167,7 +192,10 @@ impl<'t> Blocks<'t> {
             return Ok(());
         }
         let body = self.next.needs_body().then(|| self.store_body()).transpose()?;
-        let (head, checksum) = self.next.head(body);
+        self.store_head(self.next.head(body))
+    }
+
+    fn store_head(&mut self, (head, checksum): (Vec<u8>, u32)) -> Result<(), Error> {
         self.heads.insert(&self.next.last[..], &head[..])?;
         self.added = self.added.wrapping_add(checksum.into());
         self.next.clear();

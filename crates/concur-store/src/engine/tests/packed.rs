@@ -163,3 +163,41 @@ fn unverified_file_never_shows_damage() {
     }
     assert!(refused > 0 && found_later > 0, "{refused} refused, {found_later} found later");
 }
+
+#[test]
+fn damage_that_a_defragmentation_finds_ends_the_engine_and_the_next_start() {
+    use std::os::unix::fs::FileExt;
+    let scratch = Scratch::new("defragment-damage");
+    let path = scratch.path().join("state.redb");
+    open(&path).apply(&[write(G, &[("a", Some(&"v".repeat(20_000)))], "m1")], true).expect("applies");
+    let engine = RedbEngine::open(&path, 0).expect("opens");
+    let at = fs::read(&path).expect("reads").windows(8).position(|bytes| bytes == b"vvvvvvvv").expect("is there");
+    fs::File::options().write(true).open(&path).and_then(|file| file.write_all_at(b"w", at as u64)).expect("writes");
+    let (sender, events) = mpsc::channel();
+    let thread = EngineThread::spawn(engine, EngineOptions::default(), move |event| drop(sender.send(event))).expect("starts");
+    thread.submit(EngineCommand::Defragment(1, u64::MAX)).expect("there is room");
+    assert!(matches!(events.recv(), Ok(EngineEvent::Failed(error)) if error.is_damage()));
+    drop(thread);
+    assert!(RedbEngine::open_early(&path, CACHE_BYTES, 0).is_err_and(|error| error.is_damage()));
+}
+
+#[test]
+fn blocks_fill_their_pages_and_a_removal_leaves_the_body_alone() {
+    let scratch = Scratch::new("fill");
+    for value_bytes in [30, 55, 110, 210, 300, 1100] {
+        let (path, count) = (scratch.path().join(format!("{value_bytes}.redb")), 2_000_000 / (16 + value_bytes));
+        let mut engine = open(&path);
+        let mut written_bytes = |step: usize, value: Option<Bytes>| {
+            let keys = (0..count).step_by(step).map(|revision| Bytes::from_owner(((revision as u128) << 64).to_be_bytes()));
+            engine
+                .apply(&[Write { group: G, bulk: keys.map(|key| (key, value.clone())).collect(), mark: bytes("m") }], true)
+                .expect("applies");
+            4096 * fs::read(&path).expect("reads").chunks(4096).filter(|page| *page != [0; 4096]).count()
+        };
+        let before = written_bytes(1, Some(vec![1; value_bytes].into()));
+        assert!(written_bytes(20, None) - before < 100_000 + 40 * count, "{value_bytes}");
+        assert_eq!(engine.compact(), Ok(true));
+        let bytes = fs::metadata(&path).expect("is there").len();
+        assert!(bytes < 2_900_000, "{value_bytes}: {bytes}");
+    }
+}
