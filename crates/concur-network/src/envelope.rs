@@ -45,7 +45,8 @@ pub enum Body {
         /// The incarnation of its disk.
         incarnation: u64,
     },
-    /// The sender's disk has this incarnation and holds nothing yet. What the sender said in earlier incarnations no longer holds.
+    /// The sender's disk has this incarnation and holds nothing yet, or nothing that is verified.
+    /// What the sender said in earlier incarnations no longer holds.
     HoldsNothing {
         /// The incarnation of its disk.
         incarnation: u64,

@@ -123,7 +123,7 @@ impl<M: StateMachine> Replica<M> {
         match envelope.body {
             // These messages are about the sender's state or that of others, so they hold in every epoch.
             Body::Progress { executed, stored, incarnation } => self.progress(from, executed, stored, incarnation, out),
-            Body::HoldsNothing { incarnation } => self.hear_of_incarnation(from, incarnation),
+            Body::HoldsNothing { incarnation } => self.hear_of_no_state(from, incarnation),
             Body::StateWanted { transfer, chunk } => self.state_wanted(from, transfer, chunk, out),
             Body::State(chunk) => self.state(from, chunk, out),
             Body::StateGone { transfer } => self.state_gone(from, transfer, out),

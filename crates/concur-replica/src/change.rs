@@ -41,6 +41,9 @@ impl<M: StateMachine> Replica<M> {
         if self.keeping.waits {
             return Err(ChangeError::UnderWay { what: "the wait for room on this member's disk".into() });
         }
+        if self.keeping.verifies {
+            return Err(ChangeError::UnderWay { what: "the verification of this member's state".into() });
+        }
         // Only a voter knows how far the others are, and who leads.
         if !self.life.votes() {
             return Err(ChangeError::NotIn);
@@ -153,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
     /// Whether a member can be reached and has caught up. Its durable state must be in this epoch, so that it comes back here after a
     /// crash.
     fn is_caught_up(&self, peer: &Peer) -> bool {
-        let is_here = peer.stored.as_ref().is_some_and(|stored| stored.epoch == self.epoch());
+        let is_here = !peer.vouches_for_nothing && peer.stored.as_ref().is_some_and(|stored| stored.epoch == self.epoch());
         is_here && self.seems_up(peer) && self.lag(peer).is_some_and(|lag| lag <= self.caught_up_lag_max())
     }
 

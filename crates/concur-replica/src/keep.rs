@@ -66,6 +66,14 @@ impl<M: StateMachine> Replica<M> {
         self.keeping.waits = waits;
     }
 
+    /// Tells the replica whether the engine still verifies its file. It could not begin an epoch meanwhile, so it proposes no
+    /// reconfiguration, and does not count as caught up for one that another member proposes.
+    pub fn engine_verifies(&mut self, verifies: bool) {
+        if std::mem::replace(&mut self.keeping.verifies, verifies) != verifies {
+            self.progress_due = self.now;
+        }
+    }
+
     /// The changes that no step has handed out; call it after the writes of the last. If the machine
     /// [reports everything](Self::reports_everything), this goes through its whole state, so wait until the engine has room.
     pub fn take_owed(&mut self) -> Option<Bulk> {

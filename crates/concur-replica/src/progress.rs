@@ -35,6 +35,7 @@ impl<M: StateMachine> Replica<M> {
         if incarnation < peer.incarnation {
             return; // An earlier incarnation of its disk.
         }
+        peer.vouches_for_nothing = false;
         let entered = theirs == epoch && peer.executed.as_ref().is_some_and(|before| before.epoch < epoch);
         for (known, told) in [(&mut peer.executed, executed), (&mut peer.stored, stored)] {
             match known {
@@ -50,8 +51,17 @@ impl<M: StateMachine> Replica<M> {
         self.raise_floor();
     }
 
+    /// A member has no durable state yet, or has not verified it.
+    pub(crate) fn hear_of_no_state(&mut self, from: ReplicaId, incarnation: u64) {
+        self.hear_of_incarnation(from, incarnation);
+        if let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.incarnation == incarnation) {
+            // From a member that joins, this may come after its first progress.
+            peer.vouches_for_nothing = self.settings.config.voters().contains(from);
+        }
+    }
+
     /// A member told the incarnation of its disk. What an earlier incarnation held is lost, so it does not count as caught up.
-    pub(crate) fn hear_of_incarnation(&mut self, from: ReplicaId, incarnation: u64) {
+    fn hear_of_incarnation(&mut self, from: ReplicaId, incarnation: u64) {
         if let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.incarnation < incarnation) {
             (peer.executed, peer.stored, peer.incarnation) = (None, None, incarnation);
         }
@@ -103,7 +113,8 @@ impl<M: StateMachine> Replica<M> {
         self.progress_due = self.now + self.settings.config.heartbeat * PROGRESS_AGAIN;
         // A replica whose state is not durable yet does not tell its progress, because others would rely on what a crash would take away.
         let incarnation = self.settings.incarnation;
-        self.send_body(to, false, if self.life.holds_nothing() { Body::HoldsNothing { incarnation } } else { self.how_far() }, out);
+        let vouches = !self.life.holds_nothing() && !self.keeping.verifies;
+        self.send_body(to, false, if vouches { self.how_far() } else { Body::HoldsNothing { incarnation } }, out);
     }
 
     /// Tells its progress to a member in an earlier epoch, but not for each of its messages.

@@ -211,9 +211,9 @@ impl<M: StateMachine> Replica<M> {
         self.machine.digest().rotate_left(1) ^ self.executed.digest()
     }
 
-    /// Whether the engine may use its newest format for this replica's state, and has room for that.
+    /// Whether the engine may use its newest format for this replica's state.
     pub fn may_pack(&self) -> bool {
-        self.holds_state() && !self.keeping.waits && self.settings.configuration.level >= concur_peers::PACKED_LEVEL
+        self.holds_state() && self.settings.configuration.level >= concur_peers::PACKED_LEVEL
     }
 
     /// The replica's settings.

@@ -13,6 +13,8 @@ pub(crate) struct Keeping {
     pub(crate) handed_bytes: u64,
     /// The engine can take nothing for now.
     pub(crate) waits: bool,
+    /// The engine verifies its file, and writes nothing before that ends.
+    pub(crate) verifies: bool,
 }
 
 impl Keeping {

@@ -15,6 +15,8 @@ pub(crate) struct Peer {
     pub(crate) heard_at: Time,
     /// The connection to it broke after that.
     pub(crate) down: bool,
+    /// It told last that nobody may rely on its state.
+    pub(crate) vouches_for_nothing: bool,
     /// The next time at which it may be told this replica's progress.
     pub(crate) tell_at: Time,
     /// The highest feature level that its program is known to support.

@@ -609,3 +609,33 @@ fn checkpoint_between_epochs_keeps_the_vote_before() {
         assert!(!pump.nodes[2].replica.as_mut().expect("it runs").checkpoint().is_empty(), "{}", strategy.traits.name);
     }
 }
+
+#[test]
+fn no_epoch_begins_while_a_quorum_verifies_its_engines() {
+    for mut pump in setups(3).map(ready) {
+        let verifies = |pump: &mut Pump, index: usize, verifies| {
+            pump.nodes[index].replica.as_mut().expect("it runs").engine_verifies(verifies);
+            pump.run(ELECTION);
+        };
+        pump.run(ELECTION);
+        (1..3).for_each(|index| verifies(&mut pump, index, true));
+        assert!(matches!(pump.change(0, elsewhere(0)), Outcome::Refused(ChangeError::NoQuorum { .. })));
+        assert!(matches!(pump.change(1, elsewhere(0)), Outcome::Refused(ChangeError::UnderWay { .. })));
+        let token = pump.command(1, None, &[1, 1]);
+        pump.ok(token);
+        verifies(&mut pump, 1, false);
+        done(pump.change(0, elsewhere(0)));
+    }
+}
+
+#[test]
+fn decision_may_wait_unless_a_client_waits_for_it() {
+    for mut pump in setups(3).filter(|setup| ["raft", "multipaxos"].contains(&setup.strategy.traits.name)).map(ready) {
+        pump.run(ELECTION);
+        let leader = usize::from(pump.replica(0).status().protocol.leader.expect("one leads").0);
+        pump.unhurried.clear();
+        let token = pump.command((leader + 1) % 3, None, &[1, 1]);
+        pump.ok(token);
+        assert_eq!(pump.unhurried, [(leader + 2) % 3].into());
+    }
+}

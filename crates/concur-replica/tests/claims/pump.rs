@@ -102,6 +102,8 @@ pub(crate) struct Pump {
     pub(crate) answers: BTreeMap<Token, Result<Reply, Refused>>,
     tokens: u64,
     pub(crate) notes: BTreeSet<&'static str>,
+    /// To whom a message was sent that may wait.
+    pub(crate) unhurried: BTreeSet<usize>,
     /// How far the wall clocks were set back.
     pub(crate) wall_back: Duration,
     /// The messages of the latest steps, if a test collects them.
@@ -139,6 +141,7 @@ impl Pump {
             answers: BTreeMap::new(),
             tokens: 0,
             notes: BTreeSet::new(),
+            unhurried: BTreeSet::new(),
             wall_back: Duration::ZERO,
             kept: None,
             setup,
@@ -171,6 +174,8 @@ impl Pump {
         settings.pending_commands_max = self.setup.pending_commands_max;
         settings.batch_commands_max = self.setup.batch_commands_max;
         settings.batch_spacing = self.setup.batch_spacing;
+        // Some replicas gather small changes, as those of a node do.
+        settings.bulk_bytes_min = if index % 2 == 1 { 256 } else { 0 };
         settings.session_ttl = self.setup.session_ttl;
         settings.absence_max = self.setup.absence_max;
         settings.close_instances_max = self.setup.close_instances_max;
@@ -389,6 +394,7 @@ impl Pump {
         for (token, answer) in out.replies {
             assert!(self.answers.insert(token, answer).is_none(), "{token:?} is answered twice");
         }
+        self.unhurried.extend(out.unhurried.iter().map(|at| usize::from(out.sends[*at].to.0)));
         for outgoing in out.sends {
             assert_ne!(usize::from(outgoing.to.0), index, "a replica must not send to itself");
             self.kept.iter_mut().for_each(|kept| kept.push((index, outgoing.clone())));

@@ -57,6 +57,8 @@ impl SharedBehind {
 pub(crate) struct Behind {
     engine: EngineThread,
     failed: bool,
+    /// The disk is short of room, or the engine's readers wait: it gets nothing that can be put off.
+    pub(super) spares: bool,
     gathered: BTreeMap<GroupId, Gathered>,
     /// Commands that the engine's queue had no room for, in order.
     commands: VecDeque<EngineCommand>,
@@ -83,7 +85,7 @@ impl Behind {
         };
         let engine = EngineThread::spawn(engine, EngineOptions::default(), report)?;
         let (gathered, commands, collecting, rests) = Default::default();
-        Ok((Self { engine, failed: false, gathered, commands, unsynced: false, images, collecting, rests }, receiver))
+        Ok((Self { engine, failed: false, spares: false, gathered, commands, unsynced: false, images, collecting, rests }, receiver))
     }
 
     /// Sends nothing more to an engine that has failed.
@@ -118,9 +120,11 @@ impl Behind {
         if gathered.bytes >= BULK_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Has an engine that keeps up pack some of its file, or else write some of the machine's index.
+    /// Tells the replica whether the engine is verified. One that keeps up packs some of its file, or else writes some of the index.
     fn prepare_next_start<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<(), EngineError> {
-        if self.failed || !self.commands.is_empty() || !replica.may_pack() {
+        let verifies = !self.engine.reader().is_verified();
+        replica.engine_verifies(verifies);
+        if verifies || self.failed || self.spares || !self.commands.is_empty() || !replica.may_pack() {
             return Ok(());
         }
         let command = if self.engine.reader().is_packed() {

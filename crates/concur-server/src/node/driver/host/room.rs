@@ -101,6 +101,7 @@ impl Host {
     pub(super) fn show_fullness(&mut self) {
         let is_full = self.room.is_full();
         let refuses = is_full || self.engine_failed.is_some() || self.parts.behind.lock().is_overfull();
+        self.parts.behind.lock().spares = refuses || self.room.reserve_used || self.upkeep.is_compacting();
         let full = is_full.then(|| "the disk is full".to_owned());
         let errors = full.iter().chain(&self.engine_failed).chain(&self.refused).cloned().collect();
         let fullness = Fullness { refuses, engine_waits: self.engine_failed.is_some(), errors };

@@ -37,6 +37,7 @@ impl Host {
         };
         self.upkeep.next += 1;
         self.upkeep.waiting.insert(number, (group, wanted));
+        self.show_fullness();
         self.with_engine(|behind| behind.then(command));
     }
 
