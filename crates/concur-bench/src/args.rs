@@ -216,6 +216,12 @@ pub struct PausesArgs {
     /// Measure only the idle machine while nothing happens.
     #[arg(long, env = "CONCUR_BENCH_PAUSES_STEADY_ONLY")]
     pub steady_only: bool,
+    /// How often a member joins on each machine.
+    #[arg(long, env = "CONCUR_BENCH_PAUSES_JOINS", default_value = "1", value_name = "N")]
+    pub joins: u8,
+    /// How often a member is killed and comes back on each machine.
+    #[arg(long, env = "CONCUR_BENCH_PAUSES_RESTARTS", default_value = "1", value_name = "N")]
+    pub restarts: u8,
     /// Processes that want a core each on the busy machine; 0 leaves that part out.
     #[arg(long, env = "CONCUR_BENCH_PAUSES_BUSY", value_parser = clap::value_parser!(u16).range(0..=1000), default_value = "8", value_name = "N")]
     pub busy: u16,

@@ -118,11 +118,16 @@ impl<S: FnMut(&str)> Turn<'_, S> {
             return Ok(());
         }
         let start = self.start;
-        self.moment("a member joins", None, |cluster| cluster.join(start))?;
-        self.cluster.leave()?;
-        let leader = self.cluster.leader()?;
-        let follower = (0..NODES).rev().find(|place| leader != Some(*place)).expect("one of several leads at most");
-        self.moment("a member comes back", Some(follower), |cluster| cluster.restart(start, follower))
+        for _ in 0..self.args.joins {
+            self.moment("a member joins", None, |cluster| cluster.join(start))?;
+            self.cluster.leave()?;
+        }
+        for _ in 0..self.args.restarts {
+            let leader = self.cluster.leader()?;
+            let follower = (0..NODES).rev().find(|place| leader != Some(*place)).expect("one of several leads at most");
+            self.moment("a member comes back", Some(follower), |cluster| cluster.restart(start, follower))?;
+        }
+        Ok(())
     }
 
     /// Puts at an even pace through all nodes but one, while something happens and for a while after it.
@@ -132,6 +137,7 @@ impl<S: FnMut(&str)> Turn<'_, S> {
         absent: Option<usize>,
         act: impl FnOnce(&mut Cluster) -> Result<Duration, BenchError> + Send,
     ) -> Result<(), BenchError> {
+        settle_disk(self.start.dir);
         let (args, cluster, runtime) = (self.args, &mut self.cluster, load::runtime()?);
         let asked = cluster.endpoints().into_iter().enumerate().filter(|(place, _)| Some(*place) != absent);
         let asked: Vec<_> = asked.map(|(_, endpoint)| endpoint).collect();
@@ -166,4 +172,9 @@ impl<S: FnMut(&str)> Turn<'_, S> {
         self.moments.push(Moment { what: what.into(), busy: self.busy, took_seconds: took.as_secs_f64(), latency, errors });
         Ok(())
     }
+}
+
+/// Waits for what the file system has put off, such as freeing the files of a member that left: it is no part of the next moment.
+fn settle_disk(dir: &Path) {
+    drop(std::process::Command::new("sync").arg("-f").arg(dir).output());
 }
