@@ -28,6 +28,8 @@ use std::collections::BTreeSet;
 
 pub(crate) const LEASE: u8 = b'l';
 pub(crate) const META: u8 = b'm';
+/// A change has a copy of so small a record: that is cheaper than to share it with the engine's thread.
+const COPIED_BYTES_MAX: usize = 512;
 
 /// What the image says of the store as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,17 +106,26 @@ impl Kv {
         self.store.evict();
         let dirty = std::mem::take(&mut self.store.dirty);
         let mut changes = Vec::with_capacity(dirty.len() + self.leases.dirty.len() + usize::from(self.meta_dirty));
-        let key_bytes = |entry: &Dirty| match entry {
-            Dirty::Kept(_) if self.store.ordering == Ordering::Total => PLACE_KEY_BYTES,
-            Dirty::Kept(record) => image_key_bytes(self.store.ordering, record.key()),
+        let is_copied = |record: &Record| record.bytes().len() <= COPIED_BYTES_MAX;
+        let key_bytes = |record: &Record| match self.store.ordering {
+            Ordering::Total => PLACE_KEY_BYTES,
+            Ordering::PerKey => image_key_bytes(Ordering::PerKey, record.key()),
+        };
+        let bytes = |entry: &Dirty| match entry {
+            Dirty::Kept(record) => key_bytes(record) + if is_copied(record) { record.bytes().len() } else { 0 },
             Dirty::Removed(_) => 0,
         };
-        let mut keys = BytesMut::with_capacity(dirty.iter().map(key_bytes).sum());
+        let mut buffer = BytesMut::with_capacity(dirty.iter().map(bytes).sum());
         changes.extend(dirty.into_iter().map(|entry| match entry {
             Dirty::Kept(record) => {
                 let view = record.view();
-                put_image_key(self.store.ordering, view.key, (view.revision, view.sub), &mut keys);
-                Change { key: keys.split().freeze(), value: Some(Bytes::from_owner(record)) }
+                put_image_key(self.store.ordering, view.key, (view.revision, view.sub), &mut buffer);
+                let key = buffer.split().freeze();
+                if !is_copied(&record) {
+                    return Change { key, value: Some(Bytes::from_owner(record)) };
+                }
+                buffer.extend_from_slice(record.bytes());
+                Change { key, value: Some(buffer.split().freeze()) }
             }
             Dirty::Removed(key) => Change { key: key.into(), value: None },
         }));

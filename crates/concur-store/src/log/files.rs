@@ -32,7 +32,7 @@ use crate::files::sync_directory;
 /// took, so the log's own syncs and those of others on the disk do not wait behind a whole segment. If somebody waits for the segment,
 /// there is no pause.
 const ZERO_BYTES: u64 = 512 << 10;
-const ZERO_BYTES_HURRIED: u64 = 8 << 20;
+const ZERO_BYTES_HURRIED: u64 = 2 << 20;
 /// How much of a removed segment is freed at once.
 const FREE_BYTES: u64 = 1 << 20;
 const REST_MAX: Duration = Duration::from_millis(20);

@@ -320,6 +320,28 @@ mod tests {
         Bytes::from(vec![0; n])
     }
 
+    #[tokio::test]
+    async fn unhurried_envelope_waits_only_on_a_brisk_link_and_leaves_by_itself() {
+        use super::super::framed::open;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let dialled = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let [ours, theirs] = [dialled, listener.accept().await.unwrap().0].map(|stream| open(concur_tls::Stream::Plain(stream), None));
+        let ((_, writer), (mut reader, _)) = tokio::try_join!(ours, theirs).unwrap();
+        let outbox = Arc::new(Outbox::default());
+        outbox.connect_framed(writer, Counter::default());
+        let written = outbox.clone();
+        tokio::spawn(std::future::poll_fn(move |cx| written.poll_broken(cx)));
+        tokio::task::yield_now().await;
+        for is_brisk in [false, true] {
+            outbox.queues().unhurried_at = None;
+            outbox.queues().is_brisk = is_brisk;
+            outbox.push_unhurried(frame(1));
+            outbox.flush();
+            assert_eq!(outbox.queues().bulk.len(), usize::from(is_brisk));
+            assert_eq!(tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap(), (Tag::ENVELOPE, frame(1)));
+        }
+    }
+
     #[test]
     fn urgent_leaves_first_and_the_oldest_bulk_is_lost() {
         let outbox = Arc::new(Outbox::default());
