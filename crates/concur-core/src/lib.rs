@@ -10,6 +10,7 @@
 
 mod delay;
 mod disk;
+mod entries;
 mod erased;
 mod footprint;
 mod frontier;
@@ -29,6 +30,7 @@ pub mod wire;
 
 pub use delay::*;
 pub use disk::*;
+pub use entries::{EncodedEntries, EntriesEncoder};
 pub use erased::*;
 pub use footprint::*;
 pub use frontier::*;

@@ -1,6 +1,6 @@
 //! The state machine that a group replicates.
 
-use crate::{Corrupt, Footprint, StoredImage};
+use crate::{Corrupt, EncodedEntries, Footprint, StoredImage};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ pub trait StateMachine: 'static {
 
     /// Changes to the machine's *stored index*: a second map, from which it can start without reading its whole image. It belongs to this
     /// replica alone, so no snapshot has it, and it is empty after one is installed. The engine writes them in one transaction, after all
-    /// [`changes`](Self::changes) reported so far. A node asks about ten times a second, while its engine keeps up.
+    /// [`changes`](Self::changes) reported so far. A node asks at least ten times a second, while its engine keeps up.
     fn index_changes(&mut self) -> Vec<Change> {
         Vec::new()
     }
@@ -97,6 +97,11 @@ pub trait StateMachine: 'static {
 pub trait Loader<M> {
     /// Takes the next entries, in key order.
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt>;
+
+    /// The same as they came, for a loader that keeps few of them.
+    fn add_encoded(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
+        self.add(entries.to_vec())
+    }
 
     /// Like [`StateMachine::stored_in`], for the state that is being loaded. The machine gets the same call after [`finish`](Self::finish).
     fn stored_in(&mut self, _image: Arc<dyn StoredImage>) {}

@@ -166,6 +166,20 @@ pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
+/// Takes a variable-length unsigned integer from the front of a slice.
+#[inline]
+pub fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let (mut number, mut shift) = (0, 0);
+    loop {
+        let byte = *rest.split_off_first()?;
+        number |= u64::from(byte & 0x7f).checked_shl(shift)?;
+        if byte < 0x80 {
+            return Some(number);
+        }
+        shift += 7;
+    }
+}
+
 macro_rules! fixed {
     ($($t:ty),*) => {$(
         impl Wire for $t {

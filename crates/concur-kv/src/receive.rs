@@ -2,11 +2,13 @@
 //!
 //! The values stay in the buffers that they came in until the stored image has them. Only those that it lacks at the end are copied.
 
+use crate::image_key::{KEY, RECORD};
 use crate::load::{Boundary, Loading};
 use crate::{Config, Kv};
 use bytes::Bytes;
-use concur_core::{Corrupt, Loader, StoredImage};
+use concur_core::{Corrupt, EncodedEntries, Loader, StoredImage};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A store whose image is coming in parts.
@@ -15,8 +17,8 @@ pub(crate) struct Receiving {
     loading: Loading,
     /// The stored image has the records before this boundary.
     stored: Boundary,
-    /// The records after it.
-    unstored: VecDeque<Bytes>,
+    /// The parts that have records after it, each with the serial numbers of its records.
+    unstored: VecDeque<(Range<u64>, EncodedEntries)>,
     /// The last entry of each part, and the last boundary that the stored image has passed if it has that entry.
     probes: VecDeque<((Bytes, Bytes), Boundary)>,
 }
@@ -32,7 +34,7 @@ impl Receiving {
             && let Some(((key, value), boundary)) = self.probes.front()
             && image.get(key).is_ok_and(|found| found.as_ref() == Some(value))
         {
-            self.unstored.drain(..(boundary.serial - self.stored.serial) as usize);
+            self.unstored.retain(|(serials, _)| serials.end > boundary.serial);
             self.stored = *boundary;
             self.probes.pop_front();
         }
@@ -41,14 +43,20 @@ impl Receiving {
 
 impl Loader<Kv> for Receiving {
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.add_encoded(entries.into_iter().collect())
+    }
+
+    fn add_encoded(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
         self.drop_stored();
-        let last = entries.last().cloned();
-        for (key, value) in entries {
-            if self.loading.take(&key, &value)?.is_some() {
-                self.unstored.push_back(value);
+        let (mut last, mut serials) = (None, None);
+        for (key, value) in entries.iter() {
+            if let Some(serial) = self.loading.take(key, value)? {
+                serials.get_or_insert(serial..serial).end = serial + 1;
             }
+            last = Some((key, value));
         }
-        self.probes.extend(last.map(|last| (last, self.loading.boundary)));
+        self.probes.extend(last.map(|(key, value)| ((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)), self.loading.boundary)));
+        self.unstored.extend(serials.map(|serials| (serials, entries)));
         Ok(())
     }
 
@@ -59,8 +67,11 @@ impl Loader<Kv> for Receiving {
     fn finish(mut self: Box<Self>, machine: &mut Kv) -> Result<(), Corrupt> {
         self.drop_stored();
         self.loading.hold_from(self.stored.revision);
-        for (serial, record) in (self.stored.serial..).zip(self.unstored) {
-            self.loading.hold(serial, &record);
+        for (serials, entries) in self.unstored {
+            let records = entries.iter().filter(|(key, _)| matches!(key[0], KEY | RECORD));
+            for (serial, (_, record)) in serials.zip(records).filter(|(serial, _)| *serial >= self.stored.serial) {
+                self.loading.hold(serial, record);
+            }
         }
         machine.replace(self.loading.end()?);
         Ok(())

@@ -7,7 +7,7 @@
 //! A deletion is a record too (a tombstone): it has a key and a revision and nothing else.
 
 use bytes::Bytes;
-use concur_core::wire::{Malformed, put_varint};
+use concur_core::wire::{Malformed, put_varint, take_varint};
 use concur_core::{wire_newtype, wire_struct};
 use std::fmt;
 use std::sync::Arc;
@@ -145,7 +145,7 @@ impl Record {
 
     pub(crate) fn version_of(&self) -> (Revision, u64) {
         let mut rest = &self.0[1..];
-        let number = |rest: &mut &[u8]| varint(rest).expect("a record is read as it was made");
+        let number = |rest: &mut &[u8]| take_varint(rest).expect("a record is read as it was made");
         (Revision(number(&mut rest) as i64), number(&mut rest))
     }
 
@@ -218,32 +218,18 @@ fn parse(bytes: &[u8]) -> Option<View<'_>> {
     if flags & !TOMBSTONE != 0 {
         return None;
     }
-    let revision = Revision(varint(&mut rest)? as i64);
-    let sub = varint(&mut rest)?;
+    let revision = Revision(take_varint(&mut rest)? as i64);
+    let sub = take_varint(&mut rest)?;
     if flags & TOMBSTONE != 0 {
         let (create, lease) = (Revision(0), LeaseId::NONE);
         return Some(View { deleted: true, revision, sub, create, version: 0, lease, key: rest, value: &[] });
     }
-    let create = Revision(varint(&mut rest)? as i64);
-    let version = varint(&mut rest)? as i64;
-    let lease = LeaseId(varint(&mut rest)? as i64);
-    let key_bytes = usize::try_from(varint(&mut rest)?).ok()?;
+    let create = Revision(take_varint(&mut rest)? as i64);
+    let version = take_varint(&mut rest)? as i64;
+    let lease = LeaseId(take_varint(&mut rest)? as i64);
+    let key_bytes = usize::try_from(take_varint(&mut rest)?).ok()?;
     let (key, value) = rest.split_at_checked(key_bytes)?;
     Some(View { deleted: false, revision, sub, create, version, lease, key, value })
-}
-
-#[inline]
-pub(crate) fn varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut value = 0u64;
-    for shift in (0..64).step_by(7) {
-        let (&byte, tail) = rest.split_first()?;
-        *rest = tail;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

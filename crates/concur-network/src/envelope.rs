@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use concur_core::wire::encoded;
 use concur_core::{
-    BatchId, BootCount, Epoch, Footprint, Frontier, GroupId, Instance, Malformed, ReadId, Reader, Run, Value, Wire, wire_enum, wire_struct,
+    BatchId, BootCount, EncodedEntries, Epoch, Footprint, Frontier, GroupId, Instance, Malformed, ReadId, Reader, Run, Value, Wire,
+    wire_enum, wire_struct,
 };
 
 /// The version of the encoding; a receiver refuses any other.
@@ -140,6 +141,46 @@ pub struct StateChunk {
     pub entries: Vec<(Bytes, Bytes)>,
 }
 
+/// A [`StateChunk`] whose entries stay encoded. On the wire the two are the same.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EncodedChunk {
+    /// The transfer.
+    pub transfer: u64,
+    /// The number of the chunk, from 0.
+    pub chunk: u64,
+    /// Whether it is the last.
+    pub last: bool,
+    /// Entries of the durable image, in key order.
+    pub entries: EncodedEntries,
+}
+
+impl EncodedChunk {
+    /// That of [`Body::State`].
+    const TAG: u8 = 5;
+
+    /// An encoded envelope with this chunk.
+    pub fn encode(&self, group: GroupId, epoch: Epoch) -> Bytes {
+        encoded(|out| {
+            out.reserve(64 + self.entries.size_bytes());
+            ((VERSION, group), (epoch, Self::TAG)).put(out);
+            self.put(out);
+        })
+    }
+
+    /// The chunk in an encoded envelope, if that is a well-formed one of this group and has a chunk.
+    pub fn decode(bytes: &Bytes, group: GroupId) -> Option<Self> {
+        let mut r = Reader::new(bytes.clone());
+        let (start, (_, tag)) = <((u8, GroupId), (Epoch, u8))>::get(&mut r).ok()?;
+        (start == (VERSION, group) && tag == Self::TAG).then(|| Self::get(&mut r).ok())?.filter(|_| r.is_empty())
+    }
+}
+
+impl From<StateChunk> for EncodedChunk {
+    fn from(StateChunk { transfer, chunk, last, entries }: StateChunk) -> Self {
+        Self { transfer, chunk, last, entries: entries.into_iter().collect() }
+    }
+}
+
 impl Envelope {
     /// The encoding, behind its version byte.
     pub fn encode(&self) -> Bytes {
@@ -216,6 +257,7 @@ impl Fed {
 wire_struct!(Feed { run, after, through, entries });
 wire_enum!(After { 0 => Frontier(frontier), 1 => Number(number) });
 wire_struct!(Fed { epoch, run, value, order });
+wire_struct!(EncodedChunk { transfer, chunk, last, entries });
 wire_struct!(StateChunk { transfer, chunk, last, entries });
 wire_enum!(Body {
     0 => Protocol(message),
@@ -236,6 +278,14 @@ wire_enum!(Body {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn encoded_chunk_is_a_state_chunk_on_the_wire() {
+        let chunk = StateChunk { transfer: 9, chunk: 300, last: true, entries: vec![("key".into(), "value".into())] };
+        let bytes = Envelope { group: GroupId(1), epoch: Epoch(2), body: Body::State(chunk.clone()) }.encode();
+        assert_eq!(EncodedChunk::from(chunk.clone()).encode(GroupId(1), Epoch(2)), bytes);
+        assert_eq!([1, 2].map(|group| EncodedChunk::decode(&bytes, GroupId(group))), [Some(chunk.into()), None]);
+    }
 
     #[test]
     fn envelope_round_trips_and_refuses_truncations() {

@@ -9,7 +9,7 @@ use crate::state::reads::Read;
 use bytes::Bytes;
 use concur_core::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, ReplicaId, Seal, Span, StateMachine, Value, Wire};
 use concur_execution::Consistency;
-use concur_network::{Body, Envelope};
+use concur_network::{Body, EncodedChunk, Envelope};
 use concur_peers::Configuration;
 
 impl<M: StateMachine> Replica<M> {
@@ -112,6 +112,10 @@ impl<M: StateMachine> Replica<M> {
             // A replica never sends messages to itself over a link. An envelope that claims to be its own did not wait for the disk.
             return out.notes.push(("envelope of oneself dropped", None));
         }
+        if let Some(chunk) = EncodedChunk::decode(bytes, self.settings.config.group) {
+            self.heard(from);
+            return self.state(from, chunk, out);
+        }
         let Ok(envelope) = Envelope::decode(bytes) else {
             return out.notes.push(("malformed envelope dropped", None));
         };
@@ -125,7 +129,7 @@ impl<M: StateMachine> Replica<M> {
             Body::Progress { executed, stored, incarnation } => self.progress(from, executed, stored, incarnation, out),
             Body::HoldsNothing { incarnation } => self.hear_of_no_state(from, incarnation),
             Body::StateWanted { transfer, chunk } => self.state_wanted(from, transfer, chunk, out),
-            Body::State(chunk) => self.state(from, chunk, out),
+            Body::State(chunk) => self.state(from, chunk.into(), out),
             Body::StateGone { transfer } => self.state_gone(from, transfer, out),
             Body::FollowWanted { frontier, begins } => self.follow_wanted(from, frontier, begins, out),
             Body::Feed(feed) => self.fed(from, feed, out),

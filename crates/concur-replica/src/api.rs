@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use concur_core::{
-    BatchId, BootCount, Change, Config, Epoch, Footprint, Frontier, Health, Inspection, Instance, Mark, Ordering, ReplicaId, Run,
-    SessionId, Strategy, Ticket, Value,
+    BatchId, BootCount, Change, Config, EncodedEntries, EntriesEncoder, Epoch, Footprint, Frontier, Health, Inspection, Instance, Mark,
+    Ordering, ReplicaId, Run, SessionId, Strategy, Ticket, Value,
 };
 use concur_execution::{Consistency, InSession, Stamp};
 use concur_network::Volume;
@@ -299,7 +299,7 @@ pub enum ViewAsk {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewPart {
     /// The entries.
-    pub entries: Vec<(Bytes, Bytes)>,
+    pub entries: EncodedEntries,
     /// Whether it is the last part.
     pub last: bool,
 }
@@ -307,15 +307,15 @@ pub struct ViewPart {
 impl ViewPart {
     /// Takes the next part: about `bytes_max`, but at least one entry.
     pub fn read<E>(entries: &mut Peekable<impl Iterator<Item = Result<(Bytes, Bytes), E>>>, bytes_max: usize) -> Result<Self, E> {
-        let (mut part, mut bytes) = (Vec::new(), 0);
+        let (mut part, mut bytes) = (EntriesEncoder::default(), 0);
         while bytes < bytes_max
             && let Some(next) = entries.next()
         {
             let (key, value) = next?;
             bytes += key.len() + value.len() + 8;
-            part.push((key, value));
+            part.push(&key, &value);
         }
-        Ok(Self { entries: part, last: entries.peek().is_none() })
+        Ok(Self { entries: part.finish(), last: entries.peek().is_none() })
     }
 }
 
@@ -325,7 +325,7 @@ pub struct SnapshotPart {
     /// Whether it is the first: what came before it is of a snapshot that was given up.
     pub first: bool,
     /// Keys and values.
-    pub entries: Vec<(Bytes, Bytes)>,
+    pub entries: EncodedEntries,
 }
 
 /// A snapshot that came whole and was installed.
@@ -347,7 +347,7 @@ impl Collected {
         if part.first {
             self.0.clear();
         }
-        self.0.extend(part.entries);
+        self.0.extend(part.entries.to_vec());
     }
 
     /// What the engine is to write when the snapshot was installed.

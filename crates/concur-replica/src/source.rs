@@ -8,11 +8,11 @@
 //! long. A peer that asks again before its first chunk came gets the same view, however long that takes. Entries after the view are not
 //! truncated while it is on its way.
 
-use crate::api::{Output, ViewAsk, ViewPart};
+use crate::api::{Outgoing, Output, ViewAsk, ViewPart};
 use crate::replica::Replica;
 use crate::state::transfers::View;
 use concur_core::{ReplicaId, ReplicaSet, StateMachine};
-use concur_network::{Body, StateChunk};
+use concur_network::{Body, EncodedChunk};
 use std::collections::VecDeque;
 
 /// For how many election timeouts, at least, a view is kept that its peer does not ask for.
@@ -110,7 +110,8 @@ impl<M: StateMachine> Replica<M> {
             view.begun_at.get_or_insert(now);
         }
         for (chunk, ViewPart { entries, last }) in chunks {
-            self.send_body(ReplicaSet::one(peer), false, Body::State(StateChunk { transfer, chunk, last, entries }), out);
+            let bytes = EncodedChunk { transfer, chunk, last, entries }.encode(self.settings.config.group, self.epoch());
+            out.sends.push(Outgoing { to: peer, urgent: false, bytes });
         }
     }
 

@@ -16,7 +16,7 @@ use crate::source::CHUNKS_AHEAD_MAX;
 use crate::state::flights::Flight;
 use crate::state::transfers::{Fetching, Loaded};
 use concur_core::{AnyInput, Frontier, ReplicaId, ReplicaSet, StateMachine};
-use concur_network::{Body, StateChunk};
+use concur_network::{Body, EncodedChunk};
 
 /// How many times the receiver asks for one chunk before it gives up the transfer.
 const ASKED_MAX: u32 = 5;
@@ -73,7 +73,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A chunk of a peer's snapshot arrived. One that overtook others waits for them.
-    pub(crate) fn state(&mut self, from: ReplicaId, chunk: StateChunk, out: &mut Output) {
+    pub(crate) fn state(&mut self, from: ReplicaId, chunk: EncodedChunk, out: &mut Output) {
         if out.install.is_some() {
             return; // The driver would take it for a part of the snapshot that this step has installed.
         }
@@ -97,7 +97,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Takes in the chunk that is next.
-    fn take_chunk(&mut self, chunk: StateChunk, out: &mut Output) {
+    fn take_chunk(&mut self, chunk: EncodedChunk, out: &mut Output) {
         let Some(fetching) = &mut self.transfers.fetching else { return };
         (fetching.chunk, fetching.asked, fetching.ask_at) = (chunk.chunk + 1, 0, self.now);
         out.fetched.push(SnapshotPart { first: chunk.chunk == 0, entries: chunk.entries.clone() });

@@ -21,6 +21,7 @@ mod measure;
 mod open;
 mod options;
 pub(crate) mod peers;
+mod prefault;
 pub(crate) mod refuse;
 
 #[cfg(feature = "serve")]

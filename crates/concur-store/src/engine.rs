@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_core::{EncodedEntries, GroupId};
 use thiserror::Error;
 
 pub use self::memory::MemoryEngine;
@@ -107,6 +107,11 @@ pub trait Engine: Send {
     /// Adds entries to the new state.
     fn install(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError>;
 
+    /// The same for entries as a peer sent them.
+    fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
+        self.install(group, &entries.to_vec().into_iter().map(|(key, value)| (key, Some(value))).collect())
+    }
+
     /// Drops the new state, if one was begun.
     fn give_up_install(&mut self, group: GroupId) -> Result<(), EngineError>;
 
@@ -159,6 +164,9 @@ pub trait EngineRead: Send + Sync {
     /// A consistent view of a group's whole state, which later writes do not change; `None` if the group has no state.
     fn view(&self, group: GroupId) -> Result<Option<View>, EngineError>;
 
+    /// Ends the pauses of the write that is under way; see [`Engine::hurry`].
+    fn hurry(&self) {}
+
     /// Whether [`Engine::pack`] has nothing left to do.
     fn is_packed(&self) -> bool {
         true
@@ -184,11 +192,22 @@ pub struct View {
     /// The applied position of the state.
     pub mark: Bytes,
     begin: Box<dyn Fn() -> Result<Entries, EngineError> + Send>,
+    scan: Option<Scan>,
 }
+
+type Scan = Box<dyn Fn(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> + Send>;
 
 impl View {
     fn new(mark: Bytes, begin: impl Fn() -> Result<Entries, EngineError> + Send + 'static) -> Self {
-        Self { mark, begin: Box::new(begin) }
+        Self { mark, begin: Box::new(begin), scan: None }
+    }
+
+    /// Shows the same entries as [`entries`](Self::entries) without a copy, until `visit` returns false.
+    pub fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> {
+        match &self.scan {
+            Some(scan) => scan(visit),
+            None => self.entries()?.find(|entry| !entry.as_ref().is_ok_and(|(key, value)| visit(key, value))).transpose().map(drop),
+        }
     }
 
     /// Iterates over the state from its beginning; each call gives the same entries.

@@ -11,10 +11,9 @@
 
 use crate::hash::hash;
 use crate::index::Version;
-use crate::record::varint;
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
-use concur_core::wire::{Malformed, put_varint};
+use concur_core::wire::{Malformed, put_varint, take_varint};
 
 const FORMAT: u8 = 1;
 /// A part takes no further version at this size. Unless keys are long, it then stays just below 60 KiB, which suits the engine.
@@ -135,7 +134,7 @@ impl<'a> Part<'a> {
     pub(super) fn open(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let (body, _) = bytes.split_last_chunk().filter(|(body, sum)| hash(body) == u64::from_le_bytes(**sum)).ok_or(MALFORMED)?;
         let mut versions = body.strip_prefix(&[FORMAT]).ok_or(MALFORMED)?;
-        let taken = varint(&mut versions).and_then(|taken| i64::try_from(taken).ok()).ok_or(MALFORMED)?;
+        let taken = take_varint(&mut versions).and_then(|taken| i64::try_from(taken).ok()).ok_or(MALFORMED)?;
         Ok(Self { taken: Revision(taken), versions })
     }
 
@@ -158,12 +157,12 @@ impl<'a> Part<'a> {
     fn next(&mut self, key: &mut Vec<u8>, numbers: &mut [i64; 7], count: i64) -> Option<Version> {
         let (&[mut differ, hash @ ..], mut rest) = self.versions.split_first_chunk::<9>()?;
         while differ != 0 {
-            let (number, zigzag) = (numbers.get_mut(differ.trailing_zeros() as usize)?, varint(&mut rest)?);
+            let (number, zigzag) = (numbers.get_mut(differ.trailing_zeros() as usize)?, take_varint(&mut rest)?);
             *number = number.wrapping_add((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
             differ &= differ - 1;
         }
         let [revision, sub, age, version, lease, record_bytes, key_bytes] = *numbers;
-        let end_bytes = usize::try_from(varint(&mut rest)?).ok()?;
+        let end_bytes = usize::try_from(take_varint(&mut rest)?).ok()?;
         key.truncate(usize::try_from(key_bytes).ok()?.checked_sub(end_bytes).filter(|shared| *shared <= key.len())?);
         key.extend_from_slice(rest.split_off(..end_bytes)?);
         self.versions = rest;

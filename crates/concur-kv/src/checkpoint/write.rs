@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 /// How many parts one call writes at most, which takes about 5 ms, and how many at least during the first round.
 const CALL_PARTS_MAX: usize = 20;
-const FIRST_ROUND_PARTS: usize = 8;
+const FIRST_ROUND_PARTS: usize = 4;
 
 /// What a store knows of the parts that it has reported.
 #[derive(Debug)]

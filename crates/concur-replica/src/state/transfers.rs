@@ -1,10 +1,10 @@
 //! Snapshots on their way, in both directions.
 
 use crate::api::ViewPart;
-use crate::state::image::Image;
+use crate::state::image::{Image, MACHINE_PREFIX};
 use bytes::Bytes;
-use concur_core::{Corrupt, Frontier, Loader, Mark, ReplicaId, Time};
-use concur_network::StateChunk;
+use concur_core::{Corrupt, EncodedEntries, Frontier, Loader, Mark, ReplicaId, Time};
+use concur_network::EncodedChunk;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Snapshots on their way, in both directions.
@@ -59,7 +59,7 @@ pub(crate) struct Fetching<M> {
     pub(crate) transfer: u64,
     pub(crate) chunk: u64,
     /// Chunks that came before this one.
-    pub(crate) early: BTreeMap<u64, StateChunk>,
+    pub(crate) early: BTreeMap<u64, EncodedChunk>,
     /// What came of it.
     pub(crate) loaded: Option<Loaded<M>>,
     pub(crate) ask_at: Time,
@@ -93,10 +93,12 @@ impl<M> Loaded<M> {
     }
 
     /// Takes in the next chunk.
-    pub(crate) fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
+    pub(crate) fn add(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
         self.entries += entries.len();
-        let machine = self.image.take(entries)?;
-        self.machine.add(machine)
+        match entries.strip_prefix(MACHINE_PREFIX) {
+            Some(entries) => self.machine.add_encoded(entries),
+            None => self.machine.add(self.image.take(entries.to_vec())?),
+        }
     }
 }
 

@@ -24,12 +24,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_core::{EncodedEntries, GroupId};
 use redb::{CompactionError, Database, Durability, Error, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction};
 
 use self::error::error;
@@ -106,7 +106,7 @@ impl RedbEngine {
     }
 
     fn of((database, file): (Database, PacedFile), path: &Path, cache_bytes: usize) -> Self {
-        let (shared, path) = (Arc::new(Shared::new(database, path)), path.to_owned());
+        let (shared, path) = (Arc::new(Shared::new(database, file.clone(), path)), path.to_owned());
         Self { shared, installs: BTreeMap::new(), begun: BTreeMap::new(), format: PLAIN_FORMAT, file, path, cache_bytes }
     }
 
@@ -163,6 +163,7 @@ impl RedbEngine {
     /// Goes on with another database.
     fn change_to(&mut self, database: Arc<Database>, file: PacedFile) {
         let old = std::mem::replace(&mut *self.shared.database_mut(), database);
+        *self.shared.file.lock().unwrap_or_else(PoisonError::into_inner) = file.clone();
         std::mem::replace(&mut self.file, file).retire();
         // Closing it takes long, and readers do not wait for that.
         drop(old);
@@ -203,12 +204,26 @@ impl RedbEngine {
     }
 
     fn put(&self, transaction: &WriteTransaction, map: &Map, bulk: &Bulk) -> Result<(), Error> {
-        let form = match self.format {
+        write::put(transaction, map, self.form(transaction, map)?, bulk.iter().map(|(key, value)| (&key[..], value.as_deref())))
+    }
+
+    fn form(&self, transaction: &WriteTransaction, map: &Map) -> Result<Form, Error> {
+        Ok(match self.format {
             PLAIN_FORMAT => Form::Plain,
             _ if !self.shared.is_packed() && maps(transaction.list_tables()?).contains(&(map.clone(), true)) => Form::Packing,
             _ => Form::Packed,
-        };
-        write::put(transaction, map, form, bulk)
+        })
+    }
+
+    /// The state that is being installed, and whether it is to be durable after so many more bytes.
+    fn installing(&mut self, group: GroupId, bytes: usize) -> Result<(Map, bool), EngineError> {
+        let installed = self.installs.get_mut(&group).ok_or_else(not_begun)?;
+        installed.unsynced_bytes += bytes;
+        let durable = installed.unsynced_bytes >= INSTALL_SYNC_BYTES;
+        if durable {
+            installed.unsynced_bytes = 0;
+        }
+        Ok((Map::state(group, installed.generation), durable))
     }
 
     /// Lets the disk fail.
@@ -313,14 +328,14 @@ impl Engine for RedbEngine {
     }
 
     fn install(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError> {
-        let installed = self.installs.get_mut(&group).ok_or_else(not_begun)?;
-        installed.unsynced_bytes += bulk_bytes(bulk);
-        let durable = installed.unsynced_bytes >= INSTALL_SYNC_BYTES;
-        if durable {
-            installed.unsynced_bytes = 0;
-        }
-        let map = Map::state(group, installed.generation);
+        let (map, durable) = self.installing(group, bulk_bytes(bulk))?;
         self.transact(durable, |transaction| self.put(transaction, &map, bulk))
+    }
+
+    fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
+        let (map, durable) = self.installing(group, entries.size_bytes())?;
+        let changes = entries.iter().map(|(key, value)| (key, Some(value)));
+        self.transact(durable, |transaction| write::put(transaction, &map, self.form(transaction, &map)?, changes))
     }
 
     fn give_up_install(&mut self, group: GroupId) -> Result<(), EngineError> {

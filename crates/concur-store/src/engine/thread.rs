@@ -9,14 +9,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_core::{EncodedEntries, GroupId};
 
 use super::{Bulk, Engine, EngineError, EngineRead, Write};
 
@@ -26,9 +26,6 @@ const COMMAND_BYTES: usize = 64;
 /// If more than this waits, the engine no longer pauses between its writes: an epoch change or a joining member waits until it has caught
 /// up.
 const BACKLOG_BYTES: usize = 1 << 20;
-
-/// How much of a state that is being installed one transaction takes.
-const INSTALL_BYTES_MAX: usize = 1 << 20;
 
 /// Limits and intervals of an [`EngineThread`].
 #[derive(Clone, Copy, Debug)]
@@ -74,6 +71,8 @@ pub enum EngineCommand {
     BeginInstall(GroupId),
     /// Add entries to it.
     Install(GroupId, Bulk),
+    /// The same as a peer sent them.
+    InstallEncoded(GroupId, EncodedEntries),
     /// Drop it.
     GiveUpInstall(GroupId),
     /// Replace the group's state by it, at this mark.
@@ -121,6 +120,7 @@ pub struct EngineThread {
     queue: Option<SyncSender<EngineCommand>>,
     queued_bytes: Arc<AtomicUsize>,
     queue_bytes_max: usize,
+    awaited: Arc<AtomicBool>,
     failed: Arc<OnceLock<EngineError>>,
     reader: Arc<dyn EngineRead>,
     thread: Option<JoinHandle<()>>,
@@ -135,7 +135,7 @@ impl EngineThread {
     ) -> io::Result<EngineThread> {
         let (queue, commands) = sync_channel(options.queue_max.max(1));
         let (queued_bytes, failed) = (Arc::new(AtomicUsize::new(0)), Arc::new(OnceLock::new()));
-        let reader = engine.reader();
+        let (reader, awaited) = (engine.reader(), Arc::<AtomicBool>::default());
         let worker = Worker {
             engine,
             options,
@@ -147,10 +147,11 @@ impl EngineThread {
             unsynced_bytes: 0,
             unsynced_transactions: 0,
             stalled: false,
+            awaited: awaited.clone(),
         };
         let thread = thread::Builder::new().name("engine".into()).spawn(move || worker.run())?;
         let queue_bytes_max = options.queue_bytes_max;
-        Ok(EngineThread { queue: Some(queue), queued_bytes, queue_bytes_max, failed, reader, thread: Some(thread) })
+        Ok(EngineThread { queue: Some(queue), queued_bytes, queue_bytes_max, awaited, failed, reader, thread: Some(thread) })
     }
 
     /// Queues a command. Never blocks.
@@ -174,6 +175,12 @@ impl EngineThread {
                 TrySendError::Disconnected(_) => Refused::Failed(self.failed.get().cloned().unwrap_or_else(gone)),
             }
         })
+    }
+
+    /// Has the engine write without pauses, up to and including its next [`EngineCommand::Sync`].
+    pub fn hurry(&self) {
+        self.awaited.store(true, Ordering::Relaxed);
+        self.reader.hurry();
     }
 
     /// How many bytes wait in the queue.
@@ -219,6 +226,8 @@ struct Worker<E, R> {
     unsynced_transactions: usize,
     /// Whether a stall was reported.
     stalled: bool,
+    /// Whether somebody waits for the next sync.
+    awaited: Arc<AtomicBool>,
 }
 
 impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
@@ -236,7 +245,8 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         let mut next = self.commands.recv().ok();
         while let Some(command) = next {
             let waiting = self.queued_bytes.fetch_sub(command_bytes(&command), Ordering::Relaxed);
-            self.engine.hurry(waiting > BACKLOG_BYTES);
+            let is_awaited = self.awaited.fetch_and(command != EngineCommand::Sync, Ordering::Relaxed);
+            self.engine.hurry(is_awaited || waiting > BACKLOG_BYTES);
             next = self.carry_out(command)?.or_else(|| self.commands.recv().ok());
         }
         Ok(())
@@ -277,30 +287,12 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         Ok(next)
     }
 
-    /// Adds to a state that is being installed, together with what waits behind. Returns the command after that, if it took one from the queue.
-    fn install(&mut self, group: GroupId, mut bulk: Bulk) -> Result<Option<EngineCommand>, EngineError> {
-        let (mut bytes, mut next) = (bulk_bytes(&bulk), None);
-        while bytes < INSTALL_BYTES_MAX && next.is_none() {
-            match self.commands.try_recv() {
-                Ok(EngineCommand::Install(of, more)) if of == group => {
-                    let more_bytes = bulk_bytes(&more);
-                    self.queued_bytes.fetch_sub(more_bytes, Ordering::Relaxed);
-                    bytes += more_bytes;
-                    bulk.extend(more);
-                }
-                Ok(other) => next = Some(other),
-                Err(_) => break,
-            }
-        }
-        self.call(|engine| engine.install(group, &bulk))?;
-        Ok(next)
-    }
-
     /// Returns the command after this one, if it took one from the queue.
     fn carry_out(&mut self, command: EngineCommand) -> Result<Option<EngineCommand>, EngineError> {
         match command {
             EngineCommand::Write(write) => return self.write(write),
-            EngineCommand::Install(group, bulk) => return self.install(group, bulk),
+            EngineCommand::Install(group, bulk) => self.call(|engine| engine.install(group, &bulk))?,
+            EngineCommand::InstallEncoded(group, entries) => self.call(|engine| engine.install_encoded(group, &entries))?,
             EngineCommand::Replace(write) => {
                 self.call(|engine| engine.replace(&write))?;
                 (self.report)(EngineEvent::Written(write.group, write.mark.clone()));
@@ -400,6 +392,7 @@ fn command_bytes(command: &EngineCommand) -> usize {
     match command {
         EngineCommand::Write(write) | EngineCommand::Replace(write) => write_bytes(write),
         EngineCommand::Install(_, bulk) | EngineCommand::Index(_, bulk) => bulk_bytes(bulk),
+        EngineCommand::InstallEncoded(_, entries) => COMMAND_BYTES + entries.size_bytes(),
         EngineCommand::FinishInstall(_, mark) => COMMAND_BYTES + mark.len(),
         EngineCommand::Sync
         | EngineCommand::Pack

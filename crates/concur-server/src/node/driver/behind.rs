@@ -8,6 +8,7 @@
 //! A state machine that reports everything is asked only when the engine has nothing else to do, and so seldom that going through
 //! its state takes little of the node's time: at most two copies of the state wait here.
 
+use crate::node::prefault::Prefault;
 use bytes::Bytes;
 use concur_core::{Change, GroupId, StateMachine, Wire};
 use concur_peers::PACKED_LEVEL;
@@ -15,7 +16,7 @@ use concur_replica::{Bulk, Install, Replica, SnapshotPart, configuration_of};
 use concur_store::engine::{
     EngineCommand, EngineError, EngineEvent, EngineImage, EngineOptions, EngineRead, EngineThread, RedbEngine, Refused, Write,
 };
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -66,7 +67,7 @@ pub(crate) struct Behind {
     /// The state of each group that was begun last: the one that it started with, or a snapshot.
     images: BTreeMap<GroupId, EngineImage>,
     /// The groups whose snapshot the engine is collecting.
-    collecting: BTreeSet<GroupId>,
+    collecting: BTreeMap<GroupId, Prefault>,
     /// The earliest time at which to read each machine that reports everything again.
     rests: BTreeMap<GroupId, Instant>,
 }
@@ -104,6 +105,9 @@ impl Behind {
         if self.failed {
             return Ok(());
         }
+        if bulk.urgent {
+            self.engine.hurry();
+        }
         let gathered = self.gathered.entry(group).or_default();
         if bulk.whole {
             *gathered = Gathered { whole: true, ..Gathered::default() };
@@ -118,6 +122,11 @@ impl Behind {
             self.engine.reader().await_verified()?;
         }
         if gathered.bytes >= BULK_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// Lets the index keep pace with changes that did not wait for a tick.
+    pub(crate) fn follow_with_index<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<(), EngineError> {
+        if self.gathered.contains_key(&group) { Ok(()) } else { self.prepare_next_start(group, replica) }
     }
 
     /// Tells the replica whether the engine is verified. One that keeps up packs some of its file, or else writes some of the index.
@@ -168,20 +177,21 @@ impl Behind {
             let image = self.images[&group].following();
             replica.fetched_into(Arc::new(image.clone()));
             self.images.insert(group, image);
-            self.collecting.insert(group);
-            if configuration_of(&part.entries).is_ok_and(|found| found.is_some_and(|configuration| configuration.level >= PACKED_LEVEL)) {
+            self.collecting.insert(group, Prefault::start());
+            if configuration_of(&part.entries.to_vec())
+                .is_ok_and(|found| found.is_some_and(|configuration| configuration.level >= PACKED_LEVEL))
+            {
                 self.commands.push_back(EngineCommand::Pack);
             }
             self.commands.push_back(EngineCommand::BeginInstall(group));
         }
-        let entries = part.entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        self.commands.push_back(EngineCommand::Install(group, entries));
+        self.commands.push_back(EngineCommand::InstallEncoded(group, part.entries));
         self.submit()
     }
 
     /// Drops the collected parts of a snapshot that a group no longer fetches.
     pub(crate) fn collect_no_more(&mut self, group: GroupId) -> Result<(), EngineError> {
-        if !self.collecting.remove(&group) {
+        if self.collecting.remove(&group).is_none() {
             return Ok(());
         }
         self.commands.push_back(EngineCommand::GiveUpInstall(group));

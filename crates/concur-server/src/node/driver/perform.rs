@@ -117,5 +117,5 @@ fn store_group<M: StateMachine>(behind: &mut Behind, group: &mut Group<M>, engin
     let Some(bulk) = group.out.bulk.take() else { return Ok(()) };
     let urgent = bulk.urgent;
     behind.write(id, bulk)?;
-    if urgent { behind.sync() } else { Ok(()) }
+    if urgent { behind.sync() } else { behind.follow_with_index(id, replica) }
 }

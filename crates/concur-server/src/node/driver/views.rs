@@ -3,7 +3,7 @@
 //! A thread reads some parts ahead, so a replica that asks for one mostly gets it in the same turn. The thread ends with the view, with the
 //! peer's interest in it, or with the node. The node waits for that, since another process may own the file afterwards.
 
-use concur_core::GroupId;
+use concur_core::{EntriesEncoder, GroupId};
 use concur_replica::ViewPart;
 use concur_store::engine::{EngineError, EngineRead};
 use std::collections::BTreeMap;
@@ -13,7 +13,9 @@ use std::thread::{self, JoinHandle};
 use tokio::sync::mpsc;
 
 /// How many parts a thread reads before they are wanted.
-const PARTS_AHEAD_MAX: usize = 4;
+const PARTS_AHEAD_MAX: usize = 8;
+/// What a part leaves free for the lengths of its last entry and for its envelope.
+const HEADERS_BYTES: usize = 128;
 
 /// A part of a view; `None` if the view is gone.
 pub(crate) struct Read {
@@ -101,12 +103,15 @@ impl Views {
 fn read(engine: &dyn EngineRead, group: GroupId, bytes_max: usize, parts: &mpsc::Sender<ViewPart>) -> Result<(), EngineError> {
     let gone = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
     let view = engine.view(group)?.ok_or_else(gone)?;
-    let mut entries = view.entries()?.peekable();
-    loop {
-        let part = ViewPart::read(&mut entries, bytes_max)?;
-        let last = part.last;
-        if parts.blocking_send(part).is_err() || last {
-            return Ok(());
+    let (mut part, mut is_wanted) = (EntriesEncoder::with_capacity(bytes_max), true);
+    view.scan(&mut |key, value| {
+        if part.size_bytes() > 0 && part.size_bytes() + key.len() + value.len() + HEADERS_BYTES > bytes_max {
+            let entries = std::mem::replace(&mut part, EntriesEncoder::with_capacity(bytes_max)).finish();
+            is_wanted = parts.blocking_send(ViewPart { entries, last: false }).is_ok();
         }
-    }
+        part.push(key, value);
+        is_wanted
+    })?;
+    drop(parts.blocking_send(ViewPart { entries: part.finish(), last: true }));
+    Ok(())
 }

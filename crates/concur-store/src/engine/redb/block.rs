@@ -15,13 +15,13 @@
 
 use std::ops::Range;
 
-use concur_core::wire::put_varint;
+use concur_core::wire::{put_varint, take_varint};
 use redb::Error;
 
 /// Two heads fit into one of redb's pages.
 pub(super) const HEAD_BYTES: usize = 1900;
-/// redb gives a large value pages of its own, a power of two of them, with a few bytes before it.
-const BODY_BYTES: usize = (32 << 10) - BEFORE_BODY_BYTES;
+/// redb gives a large value pages of its own, a power of two of them, with a few bytes before it. It reads them all for any one entry.
+const BODY_BYTES: usize = (16 << 10) - BEFORE_BODY_BYTES;
 const BEFORE_BODY_BYTES: usize = 32;
 const SECTION_BYTES: usize = 4 << 10;
 
@@ -120,7 +120,7 @@ impl<'a> Head<'a> {
         let read = || {
             let (stored, mut rest) = bytes.split_first_chunk()?;
             let checksum = Some(checksum(last, rest)).filter(|checksum| checksum.to_le_bytes() == *stored)?;
-            let (body, keys_bytes) = (varint(&mut rest)?, varint(&mut rest)?);
+            let (body, keys_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
             let (keys, rest) = rest.split_at_checked(keys_bytes as usize)?;
             Some(Self { checksum, body: Some(body).filter(|body| *body > 0), keys, rest })
         };
@@ -132,8 +132,8 @@ impl<'a> Head<'a> {
         let (mut rest, mut key, mut end) = (self.keys, Vec::with_capacity(64), 0usize);
         while !rest.is_empty() {
             let mut next = || {
-                let (shared, further, value) = (varint(&mut rest)?, varint(&mut rest)?, varint(&mut rest)?);
-                let start = if shared % 2 == 0 { end } else { end.checked_add(varint(&mut rest)? as usize)? };
+                let (shared, further, value) = (take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?);
+                let start = if shared % 2 == 0 { end } else { end.checked_add(take_varint(&mut rest)? as usize)? };
                 key.truncate(shared as usize / 2);
                 key.extend_from_slice(rest.split_off(..further as usize)?);
                 Some(start..start.checked_add(value as usize)?)
@@ -212,19 +212,6 @@ fn checksum(last: &[u8], head: &[u8]) -> u32 {
     hasher.update(last);
     hasher.update(head);
     hasher.finalize()
-}
-
-#[inline]
-fn varint(rest: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut shift) = (0, 0);
-    loop {
-        let byte = *rest.split_off_first()?;
-        number |= u64::from(byte & 0x7f).checked_shl(shift)?;
-        if byte < 0x80 {
-            return Some(number);
-        }
-        shift += 7;
-    }
 }
 
 #[cold]

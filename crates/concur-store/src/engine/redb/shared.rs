@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use bytes::Bytes;
 use concur_core::{Corrupt, GroupId, StoredImage};
@@ -12,6 +12,7 @@ use redb::{Database, Error, ReadTransaction, ReadableDatabase, ReadableTable};
 use super::error::{caught, error};
 use super::tables::{GROUPS, Map};
 use super::{open, read};
+use crate::engine::paced::PacedFile;
 use crate::engine::{EngineError, EngineRead, Entries, View};
 
 #[derive(Debug)]
@@ -22,6 +23,7 @@ pub(super) struct Shared {
     pub(super) verified: OnceLock<Result<(), EngineError>>,
     pub(super) is_packed: AtomicBool,
     note: PathBuf,
+    pub(super) file: Mutex<PacedFile>,
 }
 
 /// One generation of a group's state, with all that is written to it later. It is empty before it is begun and after it is replaced.
@@ -43,12 +45,13 @@ struct Viewed {
 }
 
 impl Shared {
-    pub(super) fn new(database: Database, path: &Path) -> Self {
+    pub(super) fn new(database: Database, file: PacedFile, path: &Path) -> Self {
         Self {
             database: RwLock::new(Arc::new(database)),
             verified: OnceLock::new(),
             is_packed: AtomicBool::new(false),
             note: open::note(path),
+            file: Mutex::new(file),
         }
     }
 
@@ -93,7 +96,12 @@ impl EngineRead for Shared {
         let transaction = database.begin_read().map_err(error("read"))?;
         let Some((map, mark)) = state(&transaction, group).map_err(error("read"))? else { return Ok(None) };
         let viewed = Arc::new(Viewed { transaction, map, note: self.note.clone(), _open: database });
-        Ok(Some(View::new(mark, move || Ok(viewed.clone().entries()))))
+        let scanned = viewed.clone();
+        Ok(Some(View { scan: Some(Box::new(move |visit| scanned.scan(visit))), ..View::new(mark, move || Ok(viewed.clone().entries())) }))
+    }
+
+    fn hurry(&self) {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner).hurry(true);
     }
 
     fn is_packed(&self) -> bool {
@@ -110,6 +118,10 @@ impl EngineRead for Shared {
 }
 
 impl Viewed {
+    fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> {
+        noting(&self.note, || read::scan(&self.transaction, &self.map, &[], visit)).map_err(error("read"))
+    }
+
     /// All entries; none follows an error.
     fn entries(self: Arc<Self>) -> Entries {
         let (mut from, mut part) = (Some(Vec::new()), Vec::new().into_iter());

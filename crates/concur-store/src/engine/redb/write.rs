@@ -6,10 +6,9 @@ use redb::{Error, ReadableTable, ReadableTableMetadata, Table, WriteTransaction}
 
 use super::block::{Builder, HEAD_BYTES, Head, Size, changed};
 use super::tables::{Map, Raw, SUMS};
-use crate::engine::Bulk;
 
 /// A key, and its value unless it is removed.
-type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// Which tables a map has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,8 +19,13 @@ pub(super) enum Form {
 }
 
 /// Applies changes to a map, and creates it if need be.
-pub(super) fn put(transaction: &WriteTransaction, map: &Map, form: Form, bulk: &Bulk) -> Result<(), Error> {
-    let changes = in_order(bulk);
+pub(super) fn put<'a>(
+    transaction: &WriteTransaction,
+    map: &Map,
+    form: Form,
+    changes: impl Iterator<Item = Change<'a>>,
+) -> Result<(), Error> {
+    let changes = in_order(changes);
     if form == Form::Plain {
         return put_plain(transaction, map, &changes);
     }
@@ -50,11 +54,11 @@ pub(super) fn pack(transaction: &WriteTransaction, map: &Map, bytes_max: usize) 
 }
 
 /// The last change of each key, in key order.
-fn in_order(bulk: &Bulk) -> Vec<Change<'_>> {
+fn in_order<'a>(changes: impl Iterator<Item = Change<'a>>) -> Vec<Change<'a>> {
     // Most keys are above all before them, so only the others need sorting.
-    let (mut rising, mut others) = (Vec::<Change<'_>>::with_capacity(bulk.len()), Vec::new());
-    for (key, value) in bulk {
-        if rising.last().is_none_or(|(last, _)| *last < &key[..]) { &mut rising } else { &mut others }.push((&key[..], value.as_deref()));
+    let (mut rising, mut others) = (Vec::<Change<'_>>::with_capacity(changes.size_hint().0), Vec::new());
+    for (key, value) in changes {
+        if rising.last().is_none_or(|(last, _)| *last < key) { &mut rising } else { &mut others }.push((key, value));
     }
     if !others.is_empty() {
         // The sort is stable, and only the first change of a key can be among the rising ones.
