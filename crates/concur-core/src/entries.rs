@@ -1,8 +1,11 @@
 //! Entries of an image that stay encoded.
 
-use crate::wire::put_varint;
+use crate::wire::{put_varint, take_varint};
 use crate::{Malformed, Reader, Wire};
 use bytes::Bytes;
+
+const CACHE_LINE_BYTES: usize = 64;
+const AHEAD_BYTES: usize = 16 << 10;
 
 /// Keys and values in one buffer, encoded like a `Vec<(Bytes, Bytes)>`. A part of a snapshot passes several threads, and none of them has
 /// to touch an entry just to pass it on.
@@ -66,8 +69,8 @@ impl EncodedEntries {
 
     /// Each key and its value.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut rest = &self.bytes[..];
-        std::iter::from_fn(move || Some((&field(&mut rest)?[self.hidden..], field(&mut rest)?)))
+        let mut fields = Fields::of(&self.bytes);
+        std::iter::from_fn(move || Some((&fields.next()?[self.hidden..], fields.next()?)))
     }
 
     /// The same, sharing the buffer.
@@ -101,17 +104,35 @@ impl Wire for EncodedEntries {
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let count = r.count(2)?;
         let all = r.clone().slice(r.left())?;
-        let mut rest = &all[..];
-        (0..2 * count).try_for_each(|_| field(&mut rest).map(drop)).ok_or(Malformed { what: "entries" })?;
-        Ok(Self { count, bytes: r.slice(all.len() - rest.len())?, hidden: 0 })
+        let mut fields = Fields::of(&all);
+        (0..2 * count).try_for_each(|_| fields.next().map(drop)).ok_or(Malformed { what: "entries" })?;
+        Ok(Self { count, bytes: r.slice(all.len() - fields.rest.len())?, hidden: 0 })
     }
 }
 
-/// Takes a length and so many bytes.
-#[inline]
-fn field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = crate::wire::take_varint(rest)?;
-    rest.split_off(..usize::try_from(length).ok()?)
+/// Each is a length and so many bytes.
+struct Fields<'a> {
+    rest: &'a [u8],
+    /// How much of the end has not been loaded into the processor's cache.
+    cold_bytes: usize,
+}
+
+impl<'a> Fields<'a> {
+    fn of(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes, cold_bytes: bytes.len() }
+    }
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        if self.rest.len() <= self.cold_bytes {
+            // Each length says where the next is, so the processor would wait for one line after the other.
+            self.cold_bytes = self.rest.len().saturating_sub(AHEAD_BYTES);
+            let ahead = &self.rest[..self.rest.len() - self.cold_bytes];
+            std::hint::black_box(ahead.iter().step_by(CACHE_LINE_BYTES).fold(0, |all, byte| all ^ byte));
+        }
+        let length = take_varint(&mut self.rest)?;
+        self.rest.split_off(..usize::try_from(length).ok()?)
+    }
 }
 
 #[cfg(test)]

@@ -21,7 +21,6 @@ mod measure;
 mod open;
 mod options;
 pub(crate) mod peers;
-mod prefault;
 pub(crate) mod refuse;
 
 #[cfg(feature = "serve")]

@@ -4,7 +4,6 @@ use super::driver::{Behind, Clock, Group, SharedBehind, Spread, StoreTasks, Stor
 use super::error::io;
 use super::ids::member_id;
 use super::peers::Me;
-use super::prefault::Prefault;
 use super::{GroupOptions, Node, NodeError, NodeOptions, Wires, engine, files, refuse_etcd};
 use crate::Identity;
 #[cfg(feature = "serve")]
@@ -224,7 +223,6 @@ impl<M: StateMachine> Unstarted<M> {
         let begins = recovered.image.is_empty() && !settings.joins;
         let mut out = Output::default();
         let rng = Rng::new(random());
-        let _prefault = Prefault::start();
         let start =
             || Replica::start_from(settings, recovered, Some(Arc::new(stored)), machine, clock.now(), clock.wall_ms(), rng, &mut out);
         let started = engine::unless_state_lost(start)?;

@@ -28,11 +28,11 @@ const PAGE_BYTES: usize = 4096;
 /// How many bytes are written before a sync.
 const STEP_BYTES: usize = 512 << 10;
 /// The same if somebody waits.
-const HURRIED_STEP_BYTES: usize = 2 << 20;
+const HURRIED_STEP_BYTES: usize = 1 << 20;
 /// The longest pause.
 const REST_MAX: Duration = Duration::from_millis(20);
 /// From so many collected bytes on they are written in the background; the next transaction waits for that; even a single write does.
-const COLLECTED_BYTES: usize = 2 << 20;
+const COLLECTED_BYTES: usize = 4 << 20;
 const COLLECTED_BYTES_AWAITED: usize = 24 << 20;
 const COLLECTED_BYTES_MAX: usize = 64 << 20;
 

@@ -8,7 +8,6 @@
 //! A state machine that reports everything is asked only when the engine has nothing else to do, and so seldom that going through
 //! its state takes little of the node's time: at most two copies of the state wait here.
 
-use crate::node::prefault::Prefault;
 use bytes::Bytes;
 use concur_core::{Change, GroupId, StateMachine, Wire};
 use concur_peers::PACKED_LEVEL;
@@ -16,7 +15,7 @@ use concur_replica::{Bulk, Install, Replica, SnapshotPart, configuration_of};
 use concur_store::engine::{
     EngineCommand, EngineError, EngineEvent, EngineImage, EngineOptions, EngineRead, EngineThread, RedbEngine, Refused, Write,
 };
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -67,7 +66,7 @@ pub(crate) struct Behind {
     /// The state of each group that was begun last: the one that it started with, or a snapshot.
     images: BTreeMap<GroupId, EngineImage>,
     /// The groups whose snapshot the engine is collecting.
-    collecting: BTreeMap<GroupId, Prefault>,
+    collecting: BTreeSet<GroupId>,
     /// The earliest time at which to read each machine that reports everything again.
     rests: BTreeMap<GroupId, Instant>,
 }
@@ -177,7 +176,7 @@ impl Behind {
             let image = self.images[&group].following();
             replica.fetched_into(Arc::new(image.clone()));
             self.images.insert(group, image);
-            self.collecting.insert(group, Prefault::start());
+            self.collecting.insert(group);
             if configuration_of(&part.entries.to_vec())
                 .is_ok_and(|found| found.is_some_and(|configuration| configuration.level >= PACKED_LEVEL))
             {
@@ -191,7 +190,7 @@ impl Behind {
 
     /// Drops the collected parts of a snapshot that a group no longer fetches.
     pub(crate) fn collect_no_more(&mut self, group: GroupId) -> Result<(), EngineError> {
-        if self.collecting.remove(&group).is_none() {
+        if !self.collecting.remove(&group) {
             return Ok(());
         }
         self.commands.push_back(EngineCommand::GiveUpInstall(group));

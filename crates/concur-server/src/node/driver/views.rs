@@ -13,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use tokio::sync::mpsc;
 
 /// How many parts a thread reads before they are wanted.
-const PARTS_AHEAD_MAX: usize = 8;
+const PARTS_AHEAD_MAX: usize = 4;
 /// What a part leaves free for the lengths of its last entry and for its envelope.
 const HEADERS_BYTES: usize = 128;
 
