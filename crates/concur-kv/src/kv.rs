@@ -2,12 +2,12 @@
 
 use crate::auth::{Asker, Auth, AuthStatus};
 use crate::check::{check, check_query};
-use crate::checkpoint::Checkpoint;
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
 use crate::lease::Leases;
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
 use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
 use crate::store::Store;
+use crate::stored_index::IndexWriter;
 use crate::{Config, KvError, LeaseId, Ordering, compact};
 use concur_core::Corrupt;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub struct Kv {
     /// Whether the durable image's summary is behind.
     pub(crate) meta_dirty: bool,
     /// `None` until the store has looked at its stored index.
-    pub(crate) checkpoint: Option<Checkpoint>,
+    pub(crate) index_writer: Option<IndexWriter>,
     /// See [`Kv::started_from_index`].
     pub(crate) from_index: Result<bool, Corrupt>,
 }
@@ -32,7 +32,7 @@ impl Kv {
     /// An empty store.
     pub fn new(config: Config) -> Self {
         let (store, leases, auth) = (Store::new(config.ordering), Leases::default(), Auth::default());
-        Self { config, store, leases, alarms: BTreeSet::new(), auth, meta_dirty: true, checkpoint: None, from_index: Ok(false) }
+        Self { config, store, leases, alarms: BTreeSet::new(), auth, meta_dirty: true, index_writer: None, from_index: Ok(false) }
     }
 
     /// What it was made with, as changed since.

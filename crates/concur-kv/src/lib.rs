@@ -32,7 +32,6 @@
 
 mod auth;
 mod check;
-mod checkpoint;
 mod command;
 mod compact;
 mod config;
@@ -57,6 +56,7 @@ mod resume;
 mod retention;
 mod scan;
 mod store;
+mod stored_index;
 mod txn;
 mod values;
 mod watch;

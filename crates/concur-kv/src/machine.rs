@@ -1,10 +1,10 @@
 //! The store as a group's state machine: encoded commands in, encoded replies out.
 
-use crate::checkpoint::Checkpoint;
 use crate::command::{Command, Query};
 use crate::footprint::footprint;
 use crate::receive::Receiving;
 use crate::reply::{Answer, Reply};
+use crate::stored_index::IndexWriter;
 use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
 use concur_core::{At, Change, Corrupt, Footprint, Loader, StateMachine, StoredImage, Wire};
@@ -84,14 +84,14 @@ impl StateMachine for Kv {
     }
 
     fn index_changes(&mut self) -> Vec<Change> {
-        let Self { store, checkpoint, .. } = self;
+        let Self { store, index_writer, .. } = self;
         // A part must not show a change that the image may never get.
         let image = store.values.stored.as_ref().filter(|_| store.ordering == Ordering::Total && store.dirty.is_empty());
         let Some(index) = image.and_then(|image| image.index()) else { return Vec::new() };
-        if checkpoint.is_none() {
-            *checkpoint = Checkpoint::replacing(index.as_ref(), store);
+        if index_writer.is_none() {
+            *index_writer = IndexWriter::replacing(index.as_ref(), store);
         }
-        checkpoint.as_mut().map_or_else(Vec::new, |checkpoint| checkpoint.advance(index.as_ref(), store))
+        index_writer.as_mut().map_or_else(Vec::new, |writer| writer.advance(index.as_ref(), store))
     }
 
     fn digest(&self) -> u64 {

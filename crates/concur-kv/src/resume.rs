@@ -1,8 +1,8 @@
-//! Resuming: a store starts from its stored image, by the [stored index](crate::checkpoint) if that is usable, or else by reading all of it.
+//! Resuming: a store starts from its stored image, by the [stored index](crate::stored_index) if that is usable, or else by reading all of it.
 
 use crate::load::Loading;
 use crate::scan::{Recent, try_scan};
-use crate::{Config, Kv, Ordering, checkpoint};
+use crate::{Config, Kv, Ordering, stored_index};
 use concur_core::{Corrupt, StoredImage};
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ impl Kv {
 
     pub(crate) fn from_stored(config: Config, image: &Arc<dyn StoredImage>) -> Result<Self, Corrupt> {
         let index = image.index().filter(|_| config.ordering == Ordering::Total);
-        match index.map_or(Ok(None), |index| checkpoint::read(config, image, index.as_ref())) {
+        match index.map_or(Ok(None), |index| stored_index::read(config, image, index.as_ref())) {
             Ok(Some(kv)) => Ok(Self { from_index: Ok(true), ..kv }),
             unused => Ok(Self { from_index: unused.map(|_| false), ..read_whole(config, image)? }),
         }

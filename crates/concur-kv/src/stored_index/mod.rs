@@ -1,4 +1,4 @@
-//! The stored index: a rolling checkpoint of the [index](crate::index), from which a large store starts without reading its values.
+//! The stored index: a rolling copy of the [index](crate::index), from which a large store starts without reading its values.
 //!
 //! The store walks its versions in order of key and place, round after round, and writes them in *parts*. Each part goes on where the one
 //! before it ended, and names the revision at which it was taken. A part is deleted when the next round has passed it:
@@ -16,7 +16,7 @@
 //!
 //! The image alone is the state. Parts that do not account for exactly its records are refused and deleted, and the whole image is read.
 //!
-//! A store that is ordered per key has no checkpoint: its image's keys do not tell which records have changed.
+//! A store that is ordered per key has no stored index: its image's keys do not tell which records have changed.
 
 mod part;
 mod places;
@@ -25,4 +25,4 @@ mod tail;
 mod write;
 
 pub(crate) use read::read;
-pub(crate) use write::Checkpoint;
+pub(crate) use write::IndexWriter;

@@ -1,4 +1,4 @@
-//! Reading the checkpoint: parts and tail are merged into a store's index, in order of key.
+//! Reading the stored index: parts and tail are merged into a store's index, in order of key.
 //!
 //! Three checks tie the result to the image: each part has a hash; the places taken from the parts add up to the same count and hash as
 //! the image's keys; and the first version taken from each part is compared with its record.
@@ -6,7 +6,7 @@
 use super::part::{Part, PartId, Position};
 use super::places::{Places, Tally};
 use super::tail::{Sorted, Tail};
-use super::write::{Checkpoint, keys_of};
+use super::write::{IndexWriter, keys_of};
 use crate::image_key::{RECORD, image_key, place_of};
 use crate::index::Version;
 use crate::load::Loading;
@@ -58,7 +58,7 @@ pub(crate) fn read(config: Config, image: &Arc<dyn StoredImage>, index: &dyn Sto
     recent.hold(&mut loading, image.as_ref())?;
     let mut kv = loading.end()?;
     parts.sort_by_key(|(id, _)| *id);
-    kv.checkpoint = Some(Checkpoint::resumed(parts, listed.tail.into(), &kv.store));
+    kv.index_writer = Some(IndexWriter::resumed(parts, listed.tail.into(), &kv.store));
     Ok(Some(kv))
 }
 

@@ -1,4 +1,4 @@
-//! Writing the checkpoint: which parts are due, and which have become useless.
+//! Writing the stored index: which parts are due, and which have become useless.
 //!
 //! Each version that is written or removed moves the walk on, so far that a round takes about [`tail_versions_max`] such changes. What
 //! one call cannot do, the next ones do. Only the first round goes on without changes.
@@ -15,7 +15,7 @@ const FIRST_ROUND_PARTS: usize = 4;
 
 /// What a store knows of the parts that it has reported.
 #[derive(Debug)]
-pub(crate) struct Checkpoint {
+pub(crate) struct IndexWriter {
     /// Those that are not deleted, oldest first, each with the position of its last version.
     parts: VecDeque<(PartId, Position)>,
     next: PartId,
@@ -33,15 +33,15 @@ fn tail_versions_max(versions: u64, versions_min: u64) -> u64 {
     (versions / 10).max(versions_min).max(1)
 }
 
-impl Checkpoint {
-    /// A checkpoint that replaces whatever the engine has. `None` while that cannot be listed.
+impl IndexWriter {
+    /// A writer that replaces whatever the engine has. `None` while that cannot be listed.
     pub(crate) fn replacing(index: &dyn StoredImage, store: &Store) -> Option<Self> {
         let garbage = keys_of(index).ok()?;
         let next = PartId::first(garbage.iter().rev().find_map(|key| PartId::of(key)).map_or(0, |id| id.round + 1));
         Some(Self { parts: VecDeque::new(), next, garbage, owed: 0, changes: store.values.changes(), was_stored: false })
     }
 
-    /// The checkpoint that a store has started from, with a tail of this many versions.
+    /// Goes on with the parts that a store has started from, with a tail of this many versions.
     pub(super) fn resumed(parts: Vec<(PartId, Position)>, tail: u64, store: &Store) -> Self {
         let (versions, next) = (store.values.count(), parts.last().map_or(PartId::first(0), |(id, _)| id.next()));
         let usual = tail_versions_max(versions, store.values.image().index_entries_min());

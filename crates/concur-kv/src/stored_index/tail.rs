@@ -1,4 +1,4 @@
-//! The tail: the versions that are newer than the checkpoint's base. They come in order of place and leave in order of key.
+//! The tail: the versions that are newer than the stored index's base. They come in order of place and leave in order of key.
 //!
 //! Sorting them costs a fraction of what finding each one's leaf in a large index does.
 
