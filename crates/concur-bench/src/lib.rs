@@ -20,6 +20,7 @@ mod metronome;
 mod pace;
 mod pauses;
 mod print;
+mod probe;
 mod ratios;
 mod regions;
 mod scale;

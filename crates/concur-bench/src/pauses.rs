@@ -17,7 +17,7 @@ use crate::measure::Latency;
 use crate::pace::{Pace, Paced, Seen, channels};
 use crate::text::grouped;
 use crate::workload::{Shape, Workload};
-use crate::{BenchError, Machine, PausesArgs, SystemUsed, bulk, load};
+use crate::{BenchError, Machine, PausesArgs, SystemUsed, bulk, load, probe};
 
 /// What keys begin with.
 const PREFIX: &str = "pauses/";
@@ -63,6 +63,8 @@ pub struct Moment {
     pub took_seconds: f64,
     /// How long writes waited.
     pub latency: Latency,
+    /// The longest sync of one block, by the benchmark itself on the same disk.
+    pub disk_max_us: f64,
     /// Writes that failed.
     pub errors: u64,
 }
@@ -142,7 +144,9 @@ impl<S: FnMut(&str)> Turn<'_, S> {
         let asked = cluster.endpoints().into_iter().enumerate().filter(|(place, _)| Some(*place) != absent);
         let asked: Vec<_> = asked.map(|(_, endpoint)| endpoint).collect();
         let pace = Pace { rate: args.rate, value_bytes: args.value_bytes, prefix: PREFIX, keys: args.keys };
-        let (acted, seen) = std::thread::scope(|scope| {
+        let (acted, seen, probed) = std::thread::scope(|scope| {
+            let ((probes, end), dir) = (std::sync::mpsc::channel(), self.start.dir);
+            let probing = scope.spawn(move || probe::longest_sync(dir, &end));
             let (done, is_done) = oneshot::channel::<()>();
             let acting = scope.spawn(|| {
                 let acted = act(cluster);
@@ -156,20 +160,23 @@ impl<S: FnMut(&str)> Turn<'_, S> {
                 };
                 Ok::<_, BenchError>(Paced::run(&channels(&asked)?, &pace, end).await)
             });
-            (acting.join().expect("whatever happens to a cluster does not panic"), seen)
+            drop(probes);
+            (acting.join().expect("whatever happens to a cluster does not panic"), seen, probing.join().expect("nor does the probe"))
         });
+        let disk_max_us = probed.map_err(|error| BenchError::Failed(format!("the disk cannot be probed: {error}")))?.as_secs_f64() * 1e6;
         let (took, Seen { latency, errors, .. }) = (acted?, seen?);
         self.cluster.check_alive()?;
         (self.say)(&format!(
-            "{} · {what}, {} busy processes · {:.1} s · a put p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms · errors {errors}",
+            "{} · {what}, {} busy processes · {:.1} s · a put p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms · disk {:.1} ms · errors {errors}",
             self.start.system.name,
             self.busy,
             took.as_secs_f64(),
             latency.p50_us / 1e3,
             latency.p99_us / 1e3,
-            latency.max_us / 1e3
+            latency.max_us / 1e3,
+            disk_max_us / 1e3
         ));
-        self.moments.push(Moment { what: what.into(), busy: self.busy, took_seconds: took.as_secs_f64(), latency, errors });
+        self.moments.push(Moment { what: what.into(), busy: self.busy, took_seconds: took.as_secs_f64(), latency, disk_max_us, errors });
         Ok(())
     }
 }

@@ -184,8 +184,8 @@ pub(crate) fn pauses(pauses: &Pauses) -> String {
     let cell = theirs.map_or(String::new(), |theirs| format!(" A cell is {} / {}.", ours.system.name, theirs.system.name));
     let (keys, value_bytes, rate) = (grouped(pauses.keys), pauses.value_bytes, grouped(pauses.rate as u64));
     _ = writeln!(text, "{keys} keys with {value_bytes}-byte values, put again {rate} times a second.{cell}\n");
-    _ = writeln!(text, "| what happens | busy processes besides | took | puts: p50 | p99 | longest | failed |");
-    _ = writeln!(text, "| --- | --- | --- | --- | --- | --- | --- |");
+    _ = writeln!(text, "| what happens | busy processes besides | took | puts: p50 | p99 | longest | longest sync of one block | failed |");
+    _ = writeln!(text, "| --- | --- | --- | --- | --- | --- | --- | --- |");
     for (place, ours) in ours.moments.iter().enumerate() {
         let theirs = theirs.and_then(|theirs| theirs.moments.get(place));
         let both = |show: &dyn Fn(&Moment) -> String| match theirs {
@@ -197,6 +197,7 @@ pub(crate) fn pauses(pauses: &Pauses) -> String {
             both(&|moment| time(moment.latency.p50_us)),
             both(&|moment| time(moment.latency.p99_us)),
             both(&|moment| time(moment.latency.max_us)),
+            both(&|moment| time(moment.disk_max_us)),
             both(&|moment| grouped(moment.errors)),
         ];
         _ = writeln!(text, "| {} | {} | {} |", ours.what, ours.busy, cells.join(" | "));

@@ -37,4 +37,5 @@ fn large_finds_every_key_and_previous_value_after_the_restart() {
 fn pauses_can_stop_after_the_steady_part() {
     let report = bench("pauses --keys 300 --rate 10 --steady 100ms --steady-only");
     assert_eq!(report["ours"]["moments"].as_array().unwrap().len(), 1);
+    assert!(report["ours"]["moments"][0]["disk_max_us"].as_f64().unwrap() > 0.0);
 }
