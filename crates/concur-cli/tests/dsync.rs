@@ -1,4 +1,4 @@
-//! `--log-dsync`. Whether a disk honours the flag shows only when the power fails, which no test here does.
+//! `--log-dsync`. Whether a disk honours the flag shows only when the power fails, as it does in `.ci/power`.
 #![cfg(target_os = "linux")]
 
 mod common;
