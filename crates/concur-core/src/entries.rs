@@ -70,7 +70,8 @@ impl EncodedEntries {
     /// Each key and its value.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut fields = Fields::of(&self.bytes);
-        std::iter::from_fn(move || Some((&fields.next()?[self.hidden..], fields.next()?)))
+        let mut field = move || fields.next().expect("the fields were counted when they were encoded or read");
+        (0..self.count).map(move |_| (&field()[self.hidden..], field()))
     }
 
     /// The same, sharing the buffer.

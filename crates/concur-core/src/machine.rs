@@ -19,6 +19,14 @@ pub trait StateMachine: 'static {
     /// Applies a command and returns the reply. A refusal is a reply too; malformed bytes are refused and change nothing.
     fn apply(&mut self, command: &Bytes, at: &At) -> Bytes;
 
+    /// The same where nobody waits for the reply. It must change the state exactly as [`apply`](Self::apply) does.
+    fn apply_unanswered(&mut self, command: &Bytes, at: &At) {
+        self.apply(command, at);
+    }
+
+    /// Shows commands that are about to be applied, so that the machine can load what they touch into the processor's cache.
+    fn preload_commands(&self, _commands: &mut dyn Iterator<Item = &[u8]>) {}
+
     /// The group agrees that `by_ms` milliseconds have passed. Every replica gets the same call at the same place among the commands,
     /// whatever its wall clock says. [`At::time_ms`] is for dates, this is for durations: it never runs ahead of real time, and it stands
     /// still while the group cannot decide. The first call passes 0; while [`awaits_time`](Self::awaits_time) holds, further calls pass at

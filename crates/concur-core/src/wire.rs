@@ -140,7 +140,7 @@ thread_local! {
 }
 
 /// The largest buffer that is kept.
-const SPACE_BYTES_KEPT: usize = 64 << 10;
+const SPACE_BYTES_KEPT: usize = 256 << 10;
 
 /// What `put` appends, as [`Bytes`] in one allocation of the exact size. Growing a vector and turning it into [`Bytes`] would allocate at
 /// least twice and keep the unused capacity.
@@ -178,6 +178,13 @@ pub fn take_varint(rest: &mut &[u8]) -> Option<u64> {
         }
         shift += 7;
     }
+}
+
+/// The length of the prefix that two keys have in common.
+#[inline]
+pub fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
+    let whole = 8 * a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
+    whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
 
 macro_rules! fixed {

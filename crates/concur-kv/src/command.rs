@@ -7,6 +7,7 @@ use crate::auth::{Asker, AuthCommand, COMMAND_AS, QUERY_AS, put_account};
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
 use concur_core::wire::put_varint;
+use concur_core::wire::take_varint;
 use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
 /// The version of the encoding of commands, queries and their answers.
@@ -392,6 +393,14 @@ fn get_signed(r: &mut Reader) -> Result<i64, Malformed> {
     Ok((folded >> 1) as i64 ^ -((folded & 1) as i64))
 }
 
+/// The key of an encoded command, if that begins like a plain put.
+pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
+    let &[FORMAT, 0, _flags, ref rest @ ..] = command else { return None };
+    let mut rest = rest;
+    let (_lease, key_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
+    rest.get(..usize::try_from(key_bytes).ok()?)
+}
+
 // Put is what most commands are: its flags share a byte.
 impl Wire for Put {
     fn put(&self, out: &mut Vec<u8>) {
@@ -672,6 +681,14 @@ mod tests {
             AuthCommand::RoleGrantPermission { name: role.clone(), permission: Some(permission) },
             AuthCommand::RoleRevokePermission { name: role, key, range_end: Bytes::new() },
         ]
+    }
+
+    #[test]
+    fn key_of_a_put_is_found_without_decoding() {
+        let put = Command::Put(Put { key: "key".into(), lease: LeaseId(-7000), ..Put::default() }).to_bytes();
+        assert_eq!(key_of_put(&put), Some(&b"key"[..]));
+        assert!((0..put.len() - 1).all(|cut| key_of_put(&put[..cut]).is_none()));
+        assert_eq!(key_of_put(&Command::Compact { revision: Revision(1) }.to_bytes()), None);
     }
 
     #[test]

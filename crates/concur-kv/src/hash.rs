@@ -24,10 +24,10 @@ pub(crate) fn hash_pair(a: u64, b: u64) -> u64 {
     fold(fold(a ^ K0, b ^ K1), K0)
 }
 
+/// Up to eight bytes, little-endian.
+#[inline]
 fn word(bytes: &[u8]) -> u64 {
-    let mut word = [0; 8];
-    word[..bytes.len()].copy_from_slice(bytes);
-    u64::from_le_bytes(word)
+    bytes.first_chunk().map_or_else(|| bytes.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)), |word| u64::from_le_bytes(*word))
 }
 
 // Never 0 on one side, as a zero would swallow the other.

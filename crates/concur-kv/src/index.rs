@@ -6,8 +6,10 @@
 //! A full leaf is split in half, unless keys come in a *run*, each right after the one before. A run fills whole leaves, each allocated once.
 
 mod key;
+mod shortcuts;
 
-use self::key::{Fence, compare, preload};
+use self::key::{Fence, compare, preload, touch};
+use self::shortcuts::{Shortcuts, Spot};
 use crate::hash::hash;
 use crate::record::{RECORD_OVERHEAD_BYTES, View};
 use crate::{LeaseId, Revision};
@@ -134,6 +136,7 @@ pub(crate) struct Index {
     /// The leaf that was changed last. Neighbouring keys are often written together.
     last: usize,
     run: Run,
+    shortcuts: Shortcuts,
 }
 
 /// Where the next key of a run would go, and how many came before it. It is a hint: removals do not update it.
@@ -162,12 +165,30 @@ impl Index {
             unused: Vec::new(),
             last: 0,
             run: Run::default(),
+            shortcuts: Shortcuts::default(),
         }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
-        let leaf = &self.leaves[self.number(key)];
-        leaf.find(key).ok().map(|at| &leaf.versions[at])
+        let (leaf, found) = self.find(key);
+        found.ok().map(|at| &leaf.versions[at])
+    }
+
+    /// Has the processor load what writes of these keys will touch, all at once.
+    pub(crate) fn preload<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        // Each loop follows one more pointer, and is short enough for the processor to run far ahead in it.
+        let mut spots = Vec::with_capacity(keys.size_hint().1.unwrap_or(0));
+        spots.extend(keys.filter_map(|key| self.shortcuts.get(key)).filter_map(|(number, at)| Some((self.leaves.get(number)?, at))));
+        spots.retain(|(leaf, at)| *at < leaf.ends.len());
+        let older = || spots.iter().filter_map(|(leaf, at)| leaf.versions[*at].older.as_deref());
+        touch(
+            spots
+                .iter()
+                .map(|(leaf, at)| leaf.ends[*at] ^ leaf.versions[*at].latest.record_bytes ^ leaf.versions[*at].latest.revision.0 as u32),
+        );
+        touch(spots.iter().filter_map(|(leaf, at)| leaf.bytes.get(leaf.start(*at)).copied()));
+        touch(older().map(|older| older.0.len() as u32));
+        touch(older().filter_map(|older| Some(older.0.back()?.record_bytes)));
     }
 
     pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Versions> {
@@ -177,10 +198,9 @@ impl Index {
 
     /// Gives a key the version that `make` derives from its latest, and returns that one. It stays in the index if `keeps_older`.
     pub(crate) fn write(&mut self, key: &[u8], keeps_older: bool, make: impl FnOnce(Option<&Version>) -> Version) -> Option<Version> {
-        let leaf = self.leaf_mut(key);
-        match leaf.find(key) {
-            Ok(at) => {
-                let versions = &mut leaf.versions[at];
+        match self.find_to_write(key) {
+            Ok((number, at)) => {
+                let versions = &mut self.leaves[number].versions[at];
                 let before = versions.latest;
                 let next = make(Some(&before));
                 if keeps_older {
@@ -231,8 +251,7 @@ impl Index {
 
     /// The keys from `key` on, below `range_end`: by etcd's rules, nothing for one key, `\0` for no end.
     pub(crate) fn range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Versions)> {
-        let first = &self.leaves[self.number(key)];
-        let found = first.find(key);
+        let (first, found) = self.find(key);
         let (Ok(start) | Err(start)) = found;
         let end = move |leaf: &Leaf| match range_end {
             [] => start + usize::from(found.is_ok()),
@@ -263,6 +282,31 @@ impl Index {
             older.as_deref().is_none_or(|Older(older)| older.range(older.partition_point(is_skipped)..).all(|version| visit(key, version)))
                 && (is_skipped(latest) || visit(key, latest))
         })
+    }
+
+    /// The key's leaf, and where in it the key is or belongs.
+    fn find(&self, key: &[u8]) -> (&Leaf, Result<usize, usize>) {
+        if let Some((number, at)) = self.shortcut(key) {
+            return (&self.leaves[number], Ok(at));
+        }
+        let leaf = &self.leaves[self.number(key)];
+        (leaf, leaf.find(key))
+    }
+
+    /// Where the key is, or where it belongs in the leaf that is last then.
+    fn find_to_write(&mut self, key: &[u8]) -> Result<Spot, usize> {
+        if let Some(spot) = self.shortcut(key) {
+            return Ok(spot);
+        }
+        let at = self.leaf_mut(key).find(key)?;
+        self.shortcuts.set(key, (self.last, at), self.leaves.len());
+        Ok((self.last, at))
+    }
+
+    #[inline]
+    fn shortcut(&self, key: &[u8]) -> Option<Spot> {
+        let holds = |leaf: &Leaf, at| at < leaf.ends.len() && compare(leaf.key(at), key).is_eq();
+        self.shortcuts.get(key).filter(|&(number, at)| self.leaves.get(number).is_some_and(|leaf| holds(leaf, at)))
     }
 
     fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
@@ -463,6 +507,7 @@ mod tests {
         };
         for serial in 0..30_000 {
             let key = draw(&mut rng);
+            index.preload([&key[..]].into_iter());
             if rng.chance(if serial / 7500 % 2 == 0 { 800_000 } else { 10_000 }) {
                 let (revision, lease) = (Revision(1), LeaseId::NONE);
                 let version = Version { revision, create: revision, version: 1, lease, hash: 0, serial, sub: 0, record_bytes: 0 };

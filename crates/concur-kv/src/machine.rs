@@ -1,6 +1,6 @@
 //! The store as a group's state machine: encoded commands in, encoded replies out.
 
-use crate::command::{Command, Query};
+use crate::command::{Command, Query, key_of_put};
 use crate::footprint::footprint;
 use crate::receive::Receiving;
 use crate::reply::{Answer, Reply};
@@ -9,6 +9,23 @@ use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
 use concur_core::{At, Change, Corrupt, Footprint, Loader, StateMachine, StoredImage, Wire};
 use std::sync::Arc;
+
+impl Kv {
+    /// The [loader](StateMachine::loader), for any thread.
+    pub fn sendable_loader(&self) -> Box<dyn Loader<Self> + Send> {
+        Box::new(Receiving::new(self.config))
+    }
+
+    fn execute_encoded(&mut self, command: &Bytes, at: &At) -> Reply {
+        match &Command::from_bytes(command) {
+            Ok(command) => self.execute(command, at.time_ms),
+            Err(_) => {
+                self.store.begin();
+                Reply::Refused(KvError::Malformed)
+            }
+        }
+    }
+}
 
 impl StateMachine for Kv {
     fn footprint(&self, command: &[u8]) -> Footprint {
@@ -19,13 +36,15 @@ impl StateMachine for Kv {
     }
 
     fn apply(&mut self, command: &Bytes, at: &At) -> Bytes {
-        match Command::from_bytes(command) {
-            Ok(command) => self.execute(&command, at.time_ms).to_bytes(),
-            Err(_) => {
-                self.store.begin();
-                Reply::Refused(KvError::Malformed).to_bytes()
-            }
-        }
+        self.execute_encoded(command, at).to_bytes()
+    }
+
+    fn apply_unanswered(&mut self, command: &Bytes, at: &At) {
+        self.execute_encoded(command, at);
+    }
+
+    fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {
+        self.store.keys.preload(commands.filter_map(key_of_put));
     }
 
     fn elapse(&mut self, by_ms: u64) {
@@ -70,7 +89,7 @@ impl StateMachine for Kv {
     }
 
     fn loader(&self) -> Box<dyn Loader<Self>> {
-        Box::new(Receiving::new(self.config))
+        self.sendable_loader()
     }
 
     fn resume(&mut self, image: Arc<dyn StoredImage>) -> Result<(), Corrupt> {
@@ -96,5 +115,25 @@ impl StateMachine for Kv {
 
     fn digest(&self) -> u64 {
         Kv::digest(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, DeleteRange, Put, Revision};
+
+    #[test]
+    fn state_does_not_depend_on_whether_anybody_waits_for_the_reply() {
+        let put = Command::Put(Put { key: "a".into(), prev_kv: true, ..Put::default() });
+        let delete = Command::DeleteRange(DeleteRange { key: "a".into(), range_end: Bytes::new(), prev_kv: true });
+        let commands = [put.clone(), put, delete, Command::Compact { revision: Revision(3) }].map(|command| command.to_bytes());
+        let (mut asked, mut other, at) = (Kv::new(Config::default()), Kv::new(Config::default()), At { time_ms: 1 });
+        for command in commands.iter().chain([&Bytes::from("malformed")]) {
+            asked.apply(command, &at);
+            other.apply_unanswered(command, &at);
+            assert_eq!((asked.digest(), asked.changes()), (other.digest(), other.changes()));
+        }
+        assert_eq!(other.revision(), Revision(4));
     }
 }

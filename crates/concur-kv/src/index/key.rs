@@ -23,7 +23,13 @@ pub(super) fn compare(a: &[u8], b: &[u8]) -> Ordering {
 /// Has the processor load the first lines of a buffer all at once; a binary search would wait for one after the other.
 #[inline]
 pub(super) fn preload<T: Copy + Into<u32>>(items: &[T]) {
-    std::hint::black_box(items.iter().step_by(CACHE_LINE_BYTES / size_of::<T>()).take(24).fold(0, |all, item| all ^ (*item).into()));
+    touch(items.iter().step_by(CACHE_LINE_BYTES / size_of::<T>()).take(24).copied());
+}
+
+/// Reads these numbers, although nothing needs them.
+#[inline]
+pub(super) fn touch(numbers: impl Iterator<Item = impl Into<u32>>) {
+    std::hint::black_box(numbers.fold(0, |all, number| all ^ number.into()));
 }
 
 /// A key between two leaves. A short one has no allocation.

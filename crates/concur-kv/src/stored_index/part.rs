@@ -13,7 +13,7 @@ use crate::hash::hash;
 use crate::index::Version;
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
-use concur_core::wire::{Malformed, put_varint, take_varint};
+use concur_core::wire::{Malformed, put_varint, shared_bytes, take_varint};
 
 const FORMAT: u8 = 1;
 /// A part takes no further version at this size. Unless keys are long, it then stays just below 60 KiB, which suits the engine.
@@ -116,12 +116,6 @@ impl<'a> Encoder<'a> {
     fn put(&mut self, number: u64) {
         if number < 0x80 { self.bytes.push(number as u8) } else { put_varint(number, &mut self.bytes) }
     }
-}
-
-/// The length of the prefix that two keys have in common.
-pub(super) fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
-    let whole = 8 * a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
-    whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
 
 /// A part whose format and hash are right.

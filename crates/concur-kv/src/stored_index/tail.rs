@@ -2,9 +2,9 @@
 //!
 //! Sorting them costs a fraction of what finding each one's leaf in a large index does.
 
-use super::part::shared_bytes;
 use crate::index::Version;
 use crate::store::Found;
+use concur_core::wire::shared_bytes;
 use std::ops::Range;
 
 /// How many bytes of the keys one pass of the sort looks at.
