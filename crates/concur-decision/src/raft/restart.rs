@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 /// About how many bytes of values one record of a checkpoint holds.
-const RECORD_BYTES_MAX: usize = 1 << 20;
+const RECORD_BYTES_MAX: usize = 64 << 10;
 
 impl Raft {
     /// Starts from the records. Beyond the mark nothing counts as decided until a leader says so.
