@@ -107,7 +107,7 @@ pub trait Engine: Send {
     /// Adds entries to the new state.
     fn install(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError>;
 
-    /// The same for entries as a peer sent them.
+    /// The same for entries as a peer sent them. Readers may see them only a few calls later.
     fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
         self.install(group, &entries.to_vec().into_iter().map(|(key, value)| (key, Some(value))).collect())
     }

@@ -12,6 +12,7 @@
 //! Commits that need not be durable stay in memory and in the page cache. Durable commits save the allocator's state and use two phases
 //! (`quick repair`). That is slower, but no reply waits for it, and nothing has to be repaired after a crash.
 
+mod ahead;
 mod block;
 mod error;
 mod open;
@@ -32,6 +33,7 @@ use bytes::Bytes;
 use concur_core::{EncodedEntries, GroupId};
 use redb::{CompactionError, Database, Durability, Error, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction};
 
+use self::ahead::{Ahead, Part};
 use self::error::error;
 pub use self::shared::EngineImage;
 use self::shared::Shared;
@@ -68,6 +70,7 @@ struct Installed {
     generation: u64,
     /// How much of it is not durable yet.
     unsynced_bytes: usize,
+    ahead: Ahead,
 }
 
 impl RedbEngine {
@@ -207,6 +210,10 @@ impl RedbEngine {
         write::put(transaction, map, self.form(transaction, map)?, bulk.iter().map(|(key, value)| (&key[..], value.as_deref())))
     }
 
+    fn put_parts(&self, transaction: &WriteTransaction, map: &Map, parts: impl IntoIterator<Item = Part>) -> Result<(), Error> {
+        parts.into_iter().try_for_each(|part| write::put_part(transaction, map, self.form(transaction, map)?, part))
+    }
+
     fn form(&self, transaction: &WriteTransaction, map: &Map) -> Result<Form, Error> {
         Ok(match self.format {
             PLAIN_FORMAT => Form::Plain,
@@ -215,15 +222,15 @@ impl RedbEngine {
         })
     }
 
-    /// The state that is being installed, and whether it is to be durable after so many more bytes.
-    fn installing(&mut self, group: GroupId, bytes: usize) -> Result<(Map, bool), EngineError> {
+    /// The state that is being installed, whether it is to be durable after so many more bytes, and its parts that wait.
+    fn installing(&mut self, group: GroupId, bytes: usize) -> Result<(Map, bool, &mut Ahead), EngineError> {
         let installed = self.installs.get_mut(&group).ok_or_else(not_begun)?;
         installed.unsynced_bytes += bytes;
         let durable = installed.unsynced_bytes >= INSTALL_SYNC_BYTES;
         if durable {
             installed.unsynced_bytes = 0;
         }
-        Ok((Map::state(group, installed.generation), durable))
+        Ok((Map::state(group, installed.generation), durable, &mut installed.ahead))
     }
 
     /// Lets the disk fail.
@@ -319,7 +326,7 @@ impl Engine for RedbEngine {
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError> {
         let next = self.generation(group)?.max(self.begun.get(&group).copied().unwrap_or(0)) + 1;
         self.begun.insert(group, next);
-        let given_up = self.installs.insert(group, Installed { generation: next, unsynced_bytes: 0 });
+        let given_up = self.installs.insert(group, Installed { generation: next, unsynced_bytes: 0, ahead: Ahead::start() });
         self.file.hurry(true);
         self.transact(false, |transaction| {
             given_up.map_or(Ok(()), |given_up| Map::state(group, given_up.generation).delete(transaction))?;
@@ -328,14 +335,15 @@ impl Engine for RedbEngine {
     }
 
     fn install(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError> {
-        let (map, durable) = self.installing(group, bulk_bytes(bulk))?;
-        self.transact(durable, |transaction| self.put(transaction, &map, bulk))
+        let (map, durable, ahead) = self.installing(group, bulk_bytes(bulk))?;
+        let earlier: Vec<Part> = ahead.collect();
+        self.transact(durable, |transaction| self.put_parts(transaction, &map, earlier).and_then(|()| self.put(transaction, &map, bulk)))
     }
 
     fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
-        let (map, durable) = self.installing(group, entries.size_bytes())?;
-        let changes = entries.iter().map(|(key, value)| (key, Some(value)));
-        self.transact(durable, |transaction| write::put(transaction, &map, self.form(transaction, &map)?, changes))
+        let (map, durable, ahead) = self.installing(group, entries.size_bytes())?;
+        let oldest = ahead.push(entries);
+        self.transact(durable, |transaction| self.put_parts(transaction, &map, oldest))
     }
 
     fn give_up_install(&mut self, group: GroupId) -> Result<(), EngineError> {
@@ -344,9 +352,10 @@ impl Engine for RedbEngine {
     }
 
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError> {
-        let next = self.installs.remove(&group).ok_or_else(not_begun)?.generation;
+        let Installed { generation: next, ahead, .. } = self.installs.remove(&group).ok_or_else(not_begun)?;
         let present = Map::state(group, self.generation(group)?);
         let finish = |transaction: &WriteTransaction| {
+            self.put_parts(transaction, &Map::state(group, next), ahead)?;
             transaction.open_table(GROUPS)?.insert(group.0, (next, &mark[..]))?;
             present.delete(transaction)
         };

@@ -177,7 +177,7 @@ impl EngineThread {
         })
     }
 
-    /// Has the engine write without pauses, up to and including its next [`EngineCommand::Sync`].
+    /// Has the engine write without pauses, up to and including an [`EngineCommand::Sync`] behind which nothing waits.
     pub fn hurry(&self) {
         self.awaited.store(true, Ordering::Relaxed);
         self.reader.hurry();
@@ -245,7 +245,9 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         let mut next = self.commands.recv().ok();
         while let Some(command) = next {
             let waiting = self.queued_bytes.fetch_sub(command_bytes(&command), Ordering::Relaxed);
-            let is_awaited = self.awaited.fetch_and(command != EngineCommand::Sync, Ordering::Relaxed);
+            // An earlier sync must not use up the hurry.
+            let is_last_sync = command == EngineCommand::Sync && waiting == COMMAND_BYTES;
+            let is_awaited = self.awaited.fetch_and(!is_last_sync, Ordering::Relaxed);
             self.engine.hurry(is_awaited || waiting > BACKLOG_BYTES);
             next = self.carry_out(command)?.or_else(|| self.commands.recv().ok());
         }

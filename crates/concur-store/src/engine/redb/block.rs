@@ -15,7 +15,7 @@
 
 use std::ops::Range;
 
-use concur_core::wire::{put_varint, take_varint};
+use concur_core::wire::{put_varint, shared_bytes, take_varint};
 use redb::Error;
 
 /// Two heads fit into one of redb's pages.
@@ -37,11 +37,12 @@ pub(super) enum Size {
 }
 
 /// A block that is being made.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Builder {
     pub(super) last: Vec<u8>,
     keys: Vec<u8>,
     pub(super) values: Vec<u8>,
+    checksums: Vec<u8>,
 }
 
 impl Builder {
@@ -61,15 +62,18 @@ impl Builder {
 
     /// Adds only the key, for a body that exists.
     pub(super) fn push_key(&mut self, key: &[u8], skipped_bytes: usize, value_bytes: usize) {
-        let shared = self.last.iter().zip(key).take_while(|(a, b)| a == b).count();
+        let shared = shared_bytes(&self.last, key);
         for number in [2 * shared + usize::from(skipped_bytes > 0), key.len() - shared, value_bytes] {
             put_varint(number as u64, &mut self.keys);
         }
         if skipped_bytes > 0 {
             put_varint(skipped_bytes as u64, &mut self.keys);
         }
-        self.keys.extend_from_slice(&key[shared..]);
-        key.clone_into(&mut self.last);
+        self.last.truncate(shared);
+        for keys in [&mut self.keys, &mut self.last] {
+            // Mostly one byte differs, which is not worth a call.
+            if let [byte] = key[shared..] { keys.push(byte) } else { keys.extend_from_slice(&key[shared..]) }
+        }
     }
 
     pub(super) fn needs_body(&self) -> bool {
@@ -78,8 +82,14 @@ impl Builder {
 
     /// The head and its checksum, given the number under which the values are stored as a body.
     pub(super) fn head(&self, body: Option<u64>) -> (Vec<u8>, u32) {
-        let checksums = self.values.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes());
-        if body.is_some() { self.head_with(body, &checksums.collect::<Vec<_>>()) } else { self.head_with(None, &self.values) }
+        self.head_with(body, if body.is_some() { &self.checksums } else { &self.values })
+    }
+
+    /// Call it after the last entry, before [`head`](Self::head).
+    pub(super) fn sum(&mut self) {
+        if self.needs_body() && self.checksums.is_empty() {
+            self.checksums.extend(self.values.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes()));
+        }
     }
 
     /// The same for the body of another head.
@@ -103,6 +113,7 @@ impl Builder {
         self.last.clear();
         self.keys.clear();
         self.values.clear();
+        self.checksums.clear();
     }
 }
 

@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use redb::{Error, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
+use super::ahead::Part;
 use super::block::{Builder, HEAD_BYTES, Head, Size, changed};
 use super::tables::{Map, Raw, SUMS};
 
@@ -38,6 +39,21 @@ pub(super) fn put<'a>(
     blocks.close(transaction, map)
 }
 
+/// Adds a part of a snapshot: by its blocks, if they belong after all others.
+pub(super) fn put_part(transaction: &WriteTransaction, map: &Map, form: Form, (entries, made): Part) -> Result<(), Error> {
+    if let (Form::Packed, Some(made), Some((first, _))) = (form, made, entries.iter().next()) {
+        let mut blocks = Blocks::open(transaction, map)?;
+        if blocks.heads.last()?.is_none_or(|(last, _)| last.value() < first) {
+            for block in made {
+                blocks.next = block;
+                blocks.finish_block()?;
+            }
+            return blocks.close(transaction, map);
+        }
+    }
+    put(transaction, map, form, entries.iter().map(|(key, value)| (key, Some(value))))
+}
+
 /// Moves about so many bytes from a map's plain table into blocks, and drops the table once it is empty. Returns whether it did that.
 pub(super) fn pack(transaction: &WriteTransaction, map: &Map, bytes_max: usize) -> Result<bool, Error> {
     let (mut plain, mut blocks) = (transaction.open_table(map.plain())?, Blocks::open(transaction, map)?);
@@ -60,15 +76,22 @@ fn in_order<'a>(changes: impl Iterator<Item = Change<'a>>) -> Vec<Change<'a>> {
     for (key, value) in changes {
         if rising.last().is_none_or(|(last, _)| *last < key) { &mut rising } else { &mut others }.push((key, value));
     }
-    if !others.is_empty() {
-        // The sort is stable, and only the first change of a key can be among the rising ones.
-        rising.append(&mut others);
-        rising.sort_by_key(|(key, _)| *key);
-        rising.reverse();
-        rising.dedup_by_key(|(key, _)| *key);
-        rising.reverse();
+    if others.is_empty() {
+        return rising;
     }
-    rising
+    // The sort is stable, and only the first change of a key can be among the rising ones.
+    others.reverse();
+    others.sort_by_key(|(key, _)| *key);
+    others.dedup_by_key(|(key, _)| *key);
+    let (mut all, mut rest) = (Vec::with_capacity(rising.len() + others.len()), &rising[..]);
+    for other in others {
+        let (before, later) = rest.split_at(rest.partition_point(|(key, _)| *key < other.0));
+        all.extend_from_slice(before);
+        all.push(other);
+        rest = &later[usize::from(later.first().is_some_and(|(key, _)| *key == other.0))..];
+    }
+    all.extend_from_slice(rest);
+    all
 }
 
 fn put_plain(transaction: &WriteTransaction, map: &Map, changes: &[Change<'_>]) -> Result<(), Error> {
@@ -195,6 +218,7 @@ impl<'t> Blocks<'t> {
         if self.next.is_empty() {
             return Ok(());
         }
+        self.next.sum();
         let body = self.next.needs_body().then(|| self.store_body()).transpose()?;
         self.store_head(self.next.head(body))
     }

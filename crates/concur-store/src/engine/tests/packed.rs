@@ -90,6 +90,45 @@ fn map_agrees_with_a_model_before_while_and_after_it_is_packed() {
 }
 
 #[test]
+fn parts_of_a_snapshot_agree_with_a_model_in_any_order() {
+    for seed in 0..6 {
+        let scratch = Scratch::new("parts");
+        let (path, mut model, mut rng) = (scratch.path().join("state.redb"), Model::new(), Rng::new(seed));
+        let (mut engine, mut first) = (RedbEngine::open(&path, CACHE_BYTES).expect("opens"), 1);
+        let packs = seed % 3;
+        if packs == 0 {
+            engine.pack().expect("packs");
+        }
+        engine.begin_install(G).expect("begins");
+        for round in 0..40 {
+            let (count, bytes_max) = (rng.below(4) * rng.below(50), [2, 600, 5_000][round % 3]);
+            let value = |rng: &mut Rng| Bytes::from(vec![rng.next_u64() as u8; rng.below(bytes_max) as usize]);
+            let mut part: Vec<_> = (first..first + count).map(|number| (key(number), value(&mut rng))).collect();
+            match rng.below(10) {
+                0 => part.reverse(),
+                1 => part.insert(0, (key(first - 1), bytes("again"))),
+                2 => part.push((key(first + count - 1), bytes("twice"))),
+                _ => {}
+            }
+            first += count;
+            model.extend(part.clone());
+            engine.install_encoded(G, &part.into_iter().collect()).expect("installs");
+            match round {
+                10..14 if packs == 1 => engine.pack().expect("packs"),
+                20 => engine.install(G, &vec![(model.pop_last().expect("there are entries").0, None)]).expect("installs"),
+                30 => engine.rewrite(u64::MAX).expect("rewrites"),
+                _ => {}
+            }
+        }
+        engine.finish_install(G, &bytes("m")).expect("finishes");
+        drop(engine);
+        let engine = RedbEngine::open_early(&path, CACHE_BYTES, 0).expect("opens");
+        assert_eq!(engine.reader().is_verified(), packs == 2, "the heads add up");
+        compare(&engine.image(G, 0).expect("reads"), &model, &key(0)).expect("reads");
+    }
+}
+
+#[test]
 fn index_belongs_to_one_state_and_is_in_no_view() {
     let scratch = Scratch::new("index");
     let path = scratch.path().join("state.redb");
