@@ -73,6 +73,9 @@ pub struct Settings {
     /// How many bytes are applied before a step hands out their changes. Above 0, the driver must take the rest from time to time
     /// ([`Replica::take_owed`](crate::Replica::take_owed)).
     pub bulk_bytes_min: u64,
+    /// Whether a replica at which no client waits hands out its records and votes before it applies what it learnt with them. That takes
+    /// another step, for which [`Replica::wake_at`](crate::Replica::wake_at) asks at once.
+    pub votes_first: bool,
     /// How many bytes of applied batches are kept for followers. A follower that lags further needs a snapshot.
     pub feed_bytes_max: usize,
     /// How many decisions a member may lag and still count as caught up. A member that lags by no more than what came in the last election
@@ -123,6 +126,7 @@ impl Settings {
             transfer_bytes_max: 256 << 10,
             transfer_held_bytes_max: 256 << 20,
             bulk_bytes_min: 0,
+            votes_first: false,
             close_instances_max: 1024,
             absence_max: None,
             level: FEATURE_LEVEL,

@@ -8,6 +8,9 @@ use concur_core::{AnyInput, At, Batch, BatchId, Instance, Ordering, StateMachine
 use concur_execution::{Level, Next, Seen, Since, Stamp};
 use std::collections::BTreeSet;
 
+/// How many items of a batch are decoded before the first of them is applied.
+const ITEMS_AHEAD: usize = 32;
+
 impl<M: StateMachine> Replica<M> {
     /// Applies everything that is next in order. Then tells the protocol which undecided instances it waits for.
     pub(crate) fn execute(&mut self, out: &mut Output) {
@@ -19,6 +22,15 @@ impl<M: StateMachine> Replica<M> {
         self.pending.release(|after| self.sequencer.covers(after));
         self.keep_noops();
         self.ask_for_wanted();
+    }
+
+    /// Applies what is decided, unless others wait for this step's records and nobody waits here. Then a step of its own does it.
+    pub(crate) fn execute_unless_voting(&mut self, out: &mut Output) {
+        let is_awaited = self.flights.len() + self.pending.count() + self.reads.count > 0;
+        self.owes_execution = self.settings.votes_first && self.decided && !out.records.is_empty() && !is_awaited;
+        if !self.owes_execution {
+            self.execute(out);
+        }
     }
 
     /// Tells the protocol once about each undecided instance that execution waits for.
@@ -78,21 +90,35 @@ impl<M: StateMachine> Replica<M> {
         }
         let mut waiting = flight.map(|flight| flight.waiting).unwrap_or_default().into_iter();
         let stamp = self.stamp(Level::Strong);
-        for item in item::decode(&batch.commands) {
-            let Ok(item) = item else {
-                out.notes.push(("malformed batch cut short", None));
+        let (mut decoded, mut items) = (item::decode(&batch.commands), std::mem::take(&mut self.items));
+        loop {
+            let sound = decoded.by_ref().take(ITEMS_AHEAD).try_for_each(|item| item.map(|item| items.push(item)));
+            let is_last = items.len() < ITEMS_AHEAD;
+            if items.len() > 1 {
+                self.machine.preload_commands(&mut items.iter().filter_map(Item::command));
+            }
+            for item in items.drain(..) {
+                let token = waiting.next().flatten().map(|(token, _)| token);
+                let outcome = self.run_item(item, batch.id, time_ms, mine, out);
+                out.replies.extend(token.map(|token| (token, outcome.map(|body| Reply { body, stamp }))));
+            }
+            if is_last {
+                out.notes.extend(sound.err().map(|_| ("malformed batch cut short", None)));
                 break;
-            };
-            let token = waiting.next().flatten().map(|(token, _)| token);
-            let outcome = self.run_item(item, batch.id, time_ms, mine, out);
-            out.replies.extend(token.map(|token| (token, outcome.map(|body| Reply { body, stamp }))));
+            }
         }
+        self.items = items;
         // The remaining clients waited for commands that could not be decoded.
         out.replies.extend(waiting.flatten().map(|(token, _)| (token, Err(Refused::Unknown))));
     }
 
     fn run_item(&mut self, item: Item, batch: BatchId, time_ms: u64, mine: bool, out: &mut Output) -> Outcome {
         match item {
+            Item::Apply { session: None, body } if !mine => {
+                self.machine.apply_unanswered(&body, &At { time_ms });
+                self.executed.keep_since(|| Since::Command { body, time_ms });
+                Ok(Bytes::new())
+            }
             Item::Apply { session: None, body } => Ok(self.apply(body, time_ms)),
             Item::Apply { session: Some(place), body } => match self.executed.seen(place, time_ms) {
                 Seen::First => {

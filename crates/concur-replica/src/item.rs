@@ -76,6 +76,11 @@ wire_enum!(Item {
 });
 
 impl Item {
+    /// The state machine's command, if it is one.
+    pub(crate) fn command(&self) -> Option<&[u8]> {
+        if let Self::Apply { body, .. } = self { Some(body) } else { None }
+    }
+
     /// About how many bytes it adds to a batch.
     pub(crate) fn size_bytes(&self) -> usize {
         match self {

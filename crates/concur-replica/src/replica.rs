@@ -1,6 +1,7 @@
 //! The replica and its single entry point, [`Replica::step`].
 
 use crate::api::{Event, Output, Refused, Settings};
+use crate::item::Item;
 use crate::state::early::Early;
 use crate::state::flights::{Flights, Unanswered};
 use crate::state::following::Following;
@@ -55,6 +56,10 @@ pub struct Replica<M> {
     pub(crate) durable: Ticket,
     /// Whether anything was decided since execution last listed the instances that it waits for.
     pub(crate) decided: bool,
+    /// The last step left decisions unapplied, so that its records and votes could go first.
+    pub(crate) owes_execution: bool,
+    /// A buffer for the items of a batch; empty between two batches.
+    pub(crate) items: Vec<Item>,
     /// The undecided instances that execution waits for, and that the protocol knows of.
     pub(crate) wanted: BTreeSet<Instance>,
     /// What the engine holds durably.
@@ -115,6 +120,14 @@ impl<M: StateMachine> Replica<M> {
     pub fn step(&mut self, now: Time, wall_ms: u64, out: &mut Output) {
         self.now = self.now.max(now);
         self.wall_ms = wall_ms;
+        if self.owes_execution {
+            if self.inbox.len() == 1 && matches!(self.inbox[0], Event::Durable(ticket) if ticket > self.durable) {
+                return self.admit(out);
+            }
+            // Every other event finds the state that it would have found without the delay.
+            self.owes_execution = false;
+            self.execute(out);
+        }
         if self.life.is_outdated() {
             return self.refuse_all(out);
         }
@@ -127,7 +140,7 @@ impl<M: StateMachine> Replica<M> {
             if self.unanswered.again_at().is_some_and(|at| at <= self.now) {
                 self.ask_again();
             }
-            self.execute(out);
+            self.execute_unless_voting(out);
             self.keep_time(out);
             self.propose(out);
             self.barrier(out);
@@ -162,6 +175,9 @@ impl<M: StateMachine> Replica<M> {
     pub fn wake_at(&self) -> Time {
         if self.life.is_outdated() {
             return Time(u64::MAX);
+        }
+        if self.owes_execution {
+            return self.now;
         }
         // On a busy replica other events cause steps anyway, and those do the housekeeping. So it waits half a heartbeat longer before it
         // asks for a step of its own.

@@ -136,6 +136,8 @@ impl<M: StateMachine> Replica<M> {
             progress_due: now,
             sessions_at: now,
             stopping: false,
+            owes_execution: false,
+            items: Vec::new(),
             pace: Pace::new(now),
             reconcile_at: now,
             settings,

@@ -15,7 +15,7 @@ use crate::replica::Replica;
 use crate::source::CHUNKS_AHEAD_MAX;
 use crate::state::flights::Flight;
 use crate::state::transfers::{Fetching, Loaded};
-use concur_core::{AnyInput, Frontier, ReplicaId, ReplicaSet, StateMachine};
+use concur_core::{AnyInput, Frontier, Loader, ReplicaId, ReplicaSet, StateMachine};
 use concur_network::{Body, EncodedChunk};
 
 /// How many times the receiver asks for one chunk before it gives up the transfer.
@@ -101,7 +101,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(fetching) = &mut self.transfers.fetching else { return };
         (fetching.chunk, fetching.asked, fetching.ask_at) = (chunk.chunk + 1, 0, self.now);
         out.fetched.push(SnapshotPart { first: chunk.chunk == 0, entries: chunk.entries.clone() });
-        let loaded = fetching.loaded.get_or_insert_with(|| Loaded::new(self.machine.loader()));
+        let loaded = fetching.loaded.get_or_insert_with(|| Loaded::new((self.transfers.loader)(&self.machine)));
         if loaded.add(chunk.entries).is_err() {
             self.transfers.fetching = None;
             out.notes.push(("malformed state dropped", None));
@@ -169,6 +169,11 @@ impl<M: StateMachine> Replica<M> {
                 out.replies.push((token, Err(Refused::Unknown)));
             }
         }
+    }
+
+    /// Has snapshots loaded by this instead of [`StateMachine::loader`], such as on another thread.
+    pub fn load_with(&mut self, loader: fn(&M) -> Box<dyn Loader<M>>) {
+        self.transfers.loader = loader;
     }
 
     /// Whether a snapshot is being fetched: while it is, the engine keeps what came of it.

@@ -243,6 +243,7 @@ impl World<'_> {
         settings.session_ttl = tuning.session_ttl;
         settings.lead = tuning.lead.iter().map(|&machine| name_of(machine)).collect();
         settings.lead_calm = tuning.lead_calm;
+        settings.votes_first = schedule.votes_first();
         settings.level = node.level;
         settings.record_executions = true;
         Some(settings)

@@ -256,6 +256,11 @@ impl Schedule {
         (rng.chance(250_000) && !self.reports_everything()).then(|| rng.below(4) as usize * 100)
     }
 
+    /// [`concur_replica::Settings::votes_first`]. Drawn separately, too.
+    pub(crate) fn votes_first(&self) -> bool {
+        Rng::new(self.seed ^ 0xac4f_1257).chance(500_000)
+    }
+
     /// The level of a client's weak reads. Drawn separately, too.
     pub fn freshness(&self, client: usize) -> Freshness {
         let mut rng = Rng::new(self.seed ^ 0x1e7e_1000 ^ (client as u64) << 32);

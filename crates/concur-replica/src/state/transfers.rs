@@ -3,7 +3,7 @@
 use crate::api::ViewPart;
 use crate::state::image::{Image, MACHINE_PREFIX};
 use bytes::Bytes;
-use concur_core::{Corrupt, EncodedEntries, Frontier, Loader, Mark, ReplicaId, Time};
+use concur_core::{Corrupt, EncodedEntries, Frontier, Loader, Mark, ReplicaId, StateMachine, Time};
 use concur_network::EncodedChunk;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,11 +16,12 @@ pub(crate) struct Transfers<M> {
     pub(crate) held: bool,
     /// The position of a snapshot that was installed here and is not durable yet.
     pub(crate) installing: Option<Mark<Bytes>>,
+    pub(crate) loader: fn(&M) -> Box<dyn Loader<M>>,
 }
 
-impl<M> Default for Transfers<M> {
+impl<M: StateMachine> Default for Transfers<M> {
     fn default() -> Self {
-        Self { sending: BTreeMap::new(), fetching: None, held: false, installing: None }
+        Self { sending: BTreeMap::new(), fetching: None, held: false, installing: None, loader: M::loader }
     }
 }
 

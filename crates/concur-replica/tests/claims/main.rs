@@ -21,3 +21,4 @@ mod scripted;
 mod tally;
 mod time;
 mod toy;
+mod votes;

@@ -37,6 +37,7 @@ pub(crate) struct Setup {
     pub(crate) reports_everything: bool,
     /// Something in the state machine expires.
     pub(crate) keeps_time: bool,
+    pub(crate) votes_first: bool,
     pub(crate) seed: u64,
 }
 
@@ -59,6 +60,7 @@ impl Setup {
             level: concur_peers::FEATURE_LEVEL,
             reports_everything: false,
             keeps_time: false,
+            votes_first: false,
             seed: 1,
         }
     }
@@ -176,6 +178,7 @@ impl Pump {
         settings.batch_spacing = self.setup.batch_spacing;
         // Some replicas gather small changes, as those of a node do.
         settings.bulk_bytes_min = if index % 2 == 1 { 256 } else { 0 };
+        settings.votes_first = self.setup.votes_first;
         settings.session_ttl = self.setup.session_ttl;
         settings.absence_max = self.setup.absence_max;
         settings.close_instances_max = self.setup.close_instances_max;

@@ -407,3 +407,15 @@ fn stopping_replica_finishes_old_and_refuses_new_requests() {
     assert_eq!(pump.answers.get(&after), Some(&Err(Refused::Stopping)));
     pump.ok(before);
 }
+
+#[test]
+fn every_command_of_a_long_batch_gets_its_own_reply() {
+    for commands in [31, 32, 33, 64, 100] {
+        script(|script| *script = Default::default());
+        let mut pump = Pump::new(Setup { batch_commands_max: 100, ..Setup::new(TOY, 1) });
+        // The others gather while the first is undecided.
+        script(|script| script.submits.push_back(Act::Swallow));
+        let tokens: Vec<Token> = (0..=commands).map(|_| add(&mut pump, Duration::from_secs(30))).collect();
+        assert!(tokens.into_iter().map(|token| sum_of(&pump.ok(token).body)).eq(1..=commands + 1));
+    }
+}

@@ -156,6 +156,10 @@ impl StateMachine for Witness {
         reply
     }
 
+    fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {
+        self.kv.preload_commands(commands);
+    }
+
     fn elapse(&mut self, by_ms: u64) {
         self.kv.elapse(by_ms);
     }
