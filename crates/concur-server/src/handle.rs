@@ -270,8 +270,10 @@ impl<M: StateMachine> Handle<M> {
         self.execute_by(session, body, Instant::now() + timeout).await
     }
 
-    pub(crate) async fn execute_by(&self, session: Option<InSession>, body: Bytes, deadline: Instant) -> Answer {
-        self.ask(|reply| Ask::Command { session, body, deadline, reply }).await?
+    /// Queues the command at once.
+    pub(crate) fn execute_by(&self, session: Option<InSession>, body: Bytes, deadline: Instant) -> impl Future<Output = Answer> {
+        let answer = self.queue(|reply| Ask::Command { session, body, deadline, reply });
+        async { answer?.await.unwrap_or(Err(Refused::Unknown)) }
     }
 
     /// Opens a session.
@@ -389,12 +391,16 @@ impl<M: StateMachine> Handle<M> {
     }
 
     async fn ask<T>(&self, ask: impl FnOnce(oneshot::Sender<T>) -> Ask<M>) -> Result<T, Refused> {
+        // Without an answer the node is gone: what was proposed may still be applied.
+        self.queue(ask)?.await.map_err(|_| Refused::Unknown)
+    }
+
+    fn queue<T>(&self, ask: impl FnOnce(oneshot::Sender<T>) -> Ask<M>) -> Result<oneshot::Receiver<T>, Refused> {
         let (reply, answer) = oneshot::channel();
         self.asks.try_send(ask(reply)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Refused::Busy,
             mpsc::error::TrySendError::Closed(_) => Refused::Stopping,
         })?;
-        // Without an answer the node is gone: what was proposed may still be applied.
-        answer.await.map_err(|_| Refused::Unknown)
+        Ok(answer)
     }
 }

@@ -40,6 +40,7 @@ pub mod offline;
 #[cfg(feature = "serve")]
 mod parts;
 mod random;
+mod seldom;
 #[cfg(feature = "serve")]
 pub mod serve;
 pub mod watch;

@@ -17,6 +17,7 @@ pub(crate) mod error;
 pub(crate) mod files;
 pub(crate) mod ids;
 pub(crate) mod join;
+mod loader;
 mod measure;
 mod open;
 mod options;
@@ -42,6 +43,7 @@ use crate::handle::Handle;
 use crate::handle::store::StoreHandle;
 use crate::node::driver::{Clock, Driver, Host, Parts, Reach, SharedBehind, Spread};
 use crate::node::peers::{Me, Peers};
+use crate::seldom::seldom;
 use concur_core::StateMachine;
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;
@@ -181,7 +183,7 @@ impl<M: StateMachine> Node<M> {
             reserve_bytes: self.options.reserve_bytes,
             stop_time_max: self.options.stop_time_max,
             ready: self.ready,
-            stop: Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) }),
+            stop: Box::pin(seldom(async move { drop(stop.wait_for(|stop| *stop).await) })),
             drained: Box::pin(async move {
                 close.send_replace(true);
                 while listening.join_next().await.is_some() {}

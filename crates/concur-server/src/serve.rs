@@ -64,6 +64,7 @@ use tokio::task::JoinSet;
 use tonic::body::Body;
 use tower_service::Service;
 
+use crate::seldom::seldom;
 use authority::Readable;
 use counted::Counted;
 use heads::Heads;
@@ -288,7 +289,7 @@ impl Connection {
         let pings = Pings::new(self.limits.ping_apart_min);
         let mut stream = Readable::new(Counted { stream, traffic: self.traffic, pings, heads: heads.clone() });
         let serving = async {
-            let mut stop = pin!(stopped(&mut self.stop));
+            let mut stop = seldom(stopped(&mut self.stop));
             if let Some(direct) = &self.direct {
                 let is_http2 = tokio::select! {
                     is_http2 = stream.is_http2() => is_http2?,
@@ -313,7 +314,7 @@ impl Connection {
         };
         let ended: Ended = tokio::select! {
             ended = serving => ended,
-            () = heads.late(self.limits.header_time_max) => Err("the client said nothing, or not enough, for too long".into()),
+            () = seldom(heads.late(self.limits.header_time_max)) => Err("the client said nothing, or not enough, for too long".into()),
         };
         if let Err(error) = ended {
             tracing::debug!(%error, "a connection ended early");

@@ -133,16 +133,16 @@ impl Etcd {
     }
 
     /// Waits for what the client has seen and written, if the metadata says what that is.
-    async fn before_write(&self, head: &Request<()>, caller: &Caller) -> Result<Option<Wish>, Status> {
-        let Some(wish) = Wish::of(head.metadata())? else { return Ok(None) };
-        self.wait(&wish, Freshness::Causal, caller).await?;
+    async fn before_write(&self, head: &Request<()>, caller: &Caller) -> Result<Option<Box<Wish>>, Status> {
+        let Some(wish) = Wish::of(head.metadata())?.map(Box::new) else { return Ok(None) };
+        Box::pin(self.wait(&wish, Freshness::Causal, caller)).await?;
         Ok(Some(wish))
     }
 
     /// Adds the token that covers a write, for a client that carries one.
-    async fn after_write<A>(&self, wish: Option<Wish>, caller: &Caller, answer: A) -> Result<Response<A>, Status> {
+    async fn after_write<A>(&self, wish: Option<Box<Wish>>, caller: &Caller, answer: A) -> Result<Response<A>, Status> {
         match wish {
-            Some(wish) => Box::pin(self.covered(wish, Freshness::Strong, true, caller, Response::new(answer))).await,
+            Some(wish) => Box::pin(self.covered(*wish, Freshness::Strong, true, caller, Response::new(answer))).await,
             None => Ok(Response::new(answer)),
         }
     }

@@ -118,21 +118,27 @@ impl Etcd {
         self.limits.request_bytes_max + self.limits.request_overhead_bytes
     }
 
-    async fn execute(&self, command: Command, caller: &Caller) -> Result<Reply, Status> {
-        concur_kv::check(&command, self.limits.txn_ops_max).map_err(kv_error)?;
+    fn execute(&self, command: Command, caller: &Caller) -> impl Future<Output = Result<Reply, Status>> + Send {
+        // Encoded at once, so that the future of every call stays small.
+        let (bytes, changes_users) = (self.encode(&command, caller), matches!(command, Command::Auth(_)));
+        async move {
+            let bytes = bytes?;
+            let reply = self.store.execute(bytes, caller.deadline).await.map_err(refused)?;
+            if changes_users {
+                Box::pin(self.observe_users(caller)).await;
+            }
+            match Reply::from_bytes(&reply) {
+                Ok(Reply::Refused(error)) => Err(kv_error(error)),
+                Ok(reply) => Ok(reply),
+                Err(_) => Err(Status::internal("concur: the store's reply cannot be read")),
+            }
+        }
+    }
+
+    fn encode(&self, command: &Command, caller: &Caller) -> Result<Bytes, Status> {
+        concur_kv::check(command, self.limits.txn_ops_max).map_err(kv_error)?;
         let bytes = command.to_bytes_as(&caller.asker);
-        if bytes.len() > self.limits.request_bytes_max {
-            return Err(errors::REQUEST_TOO_LARGE.into());
-        }
-        let reply = self.store.execute(bytes, caller.deadline).await.map_err(refused)?;
-        if matches!(command, Command::Auth(_)) {
-            Box::pin(self.observe_users(caller)).await;
-        }
-        match Reply::from_bytes(&reply) {
-            Ok(Reply::Refused(error)) => Err(kv_error(error)),
-            Ok(reply) => Ok(reply),
-            Err(_) => Err(Status::internal("concur: the store's reply cannot be read")),
-        }
+        if bytes.len() > self.limits.request_bytes_max { Err(errors::REQUEST_TOO_LARGE.into()) } else { Ok(bytes) }
     }
 
     /// Makes a change of users known to all front ends before its client hears of it. The driver does so only at the end of its turn, and

@@ -253,8 +253,8 @@ impl StoreHandle {
         }
     }
 
-    fn admit(&self, bytes: usize) -> Result<Load, Refusal> {
-        let load = Load { bytes, total: self.in_flight_bytes.clone() };
+    fn admit(&self, bytes: usize) -> Result<Load<'_>, Refusal> {
+        let load = Load { bytes, total: &self.in_flight_bytes };
         let before = load.total.fetch_add(bytes, Ordering::Relaxed);
         if before.saturating_add(bytes) > self.in_flight_bytes_max { Err(Refusal::Busy) } else { Ok(load) }
     }
@@ -276,12 +276,12 @@ pub(crate) fn takes_space(command: &Bytes) -> bool {
 }
 
 /// Bytes counted as in flight until this is dropped.
-struct Load {
+struct Load<'a> {
     bytes: usize,
-    total: Arc<AtomicUsize>,
+    total: &'a AtomicUsize,
 }
 
-impl Drop for Load {
+impl Drop for Load<'_> {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }

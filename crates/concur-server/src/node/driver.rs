@@ -76,7 +76,7 @@ impl<M: StateMachine> Driver<M> {
         }
         let mut has_rested = false;
         poll_fn(|cx| {
-            if self.take(cx)? || self.timer.as_mut().poll(cx).is_ready() {
+            if self.take(cx)? || self.timer_wakes.poll(cx, |cx| self.timer.as_mut().poll(cx)).is_ready() {
                 return Poll::Ready(Ok::<_, NodeError>(()));
             }
             has_rested = true;
@@ -92,12 +92,10 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn wake_at(&self) -> Instant {
-        let mut wake = self.tick_at;
-        for group in &self.groups {
-            let unfinished = group.tasks.as_ref().is_some_and(|tasks| tasks.is_unfinished()) || group.is_due(self.clock.now());
-            wake = wake.min(if unfinished { Instant::now() } else { self.clock.at(group.local.replica.wake_at()) });
-        }
-        wake
+        self.groups.iter().fold(self.tick_at, |wake, group| match group.tasks.as_ref().is_some_and(|tasks| tasks.is_unfinished()) {
+            true => wake.min(Instant::now()),
+            false => self.clock.at_most(group.wake_at(), wake),
+        })
     }
 
     /// Takes what came from the host, from clients and from views; returns whether there was anything.

@@ -182,6 +182,7 @@ impl Node<Kv> {
             node.stores.insert(group.name.clone(), store);
             starts.push(move || {
                 let mut group = unstarted.start(&make)?;
+                group.local.replica.load_with(super::loader::on_thread);
                 group.tasks = Some(Box::new(store_tasks(quota_bytes, &basics, group.local.replica.machine(), pulse, watches, counts)));
                 Ok(group)
             });

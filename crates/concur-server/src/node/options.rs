@@ -285,6 +285,7 @@ impl NodeOptions {
             pending_commands_max: self.pending_commands_max,
             transfer_bytes_max: TRANSFER_BYTES,
             bulk_bytes_min: BULK_BYTES_MIN,
+            votes_first: true,
             // This number differs for every run, even between a disk and a copy of it.
             ..Settings::new(Arc::new(config), group.strategy, BootCount(me.start.run))
         }
@@ -312,4 +313,4 @@ const WINDOW_MAX: usize = 1024;
 /// The size of a chunk of a snapshot. A busy member sends about one for each sync of its log.
 const TRANSFER_BYTES: usize = 1 << 20;
 /// Fewer changes wait for the next tick: no acknowledgement or reply should wait while they are collected.
-const BULK_BYTES_MIN: u64 = 16 << 10;
+const BULK_BYTES_MIN: u64 = 48 << 10;

@@ -22,6 +22,7 @@ use super::counted::Counted;
 use super::exchange::{Received, Responder};
 use super::gather::Gather;
 use super::{Client, Ended, ServeLimits, is_grpc};
+use crate::seldom::seldom;
 
 /// A call that runs within its connection's task.
 pub(crate) type Calling<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
@@ -45,7 +46,7 @@ pub(super) async fn serve(
     let wire = Gather::new(stream);
     let mut connection = builder(limits).handshake(&wire).await?;
     poll_fn(|cx| wire.poll_send(cx)).await?;
-    let mut dead = pin!(ping_until_dead(connection.ping_pong(), &wire, limits));
+    let mut dead = pin!(seldom(ping_until_dead(connection.ping_pong(), &wire, limits)));
     let mut serving = Serving { connection, wire: &wire, service, client, calls: FuturesUnordered::new() };
     let (mut stop, mut stopping) = (pin!(stop), false);
     poll_fn(|cx| {

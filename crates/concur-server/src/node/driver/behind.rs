@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// Changes of this many bytes go to the engine without waiting for a tick.
-const BULK_BYTES: usize = 256 << 10;
+const BULK_BYTES: usize = 512 << 10;
 /// More than this waits only if the engine cannot keep up.
 const GATHERED_BYTES_MAX: usize = 128 << 20;
 /// After reading a machine that reports everything, the node waits this many times as long as the read took, up to `REST_MAX`.

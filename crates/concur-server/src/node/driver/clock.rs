@@ -24,9 +24,9 @@ impl Clock {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn at(&self, time: Time) -> Instant {
-        // Far enough for a timer, and never beyond what an instant can hold.
-        self.origin + Duration::from_nanos(time.0).min(self.origin.elapsed() + Duration::from_secs(3600))
+    /// The instant of a time, or `latest` if that is earlier.
+    pub(crate) fn at_most(&self, time: Time, latest: Instant) -> Instant {
+        self.origin.checked_add(Duration::from_nanos(time.0)).map_or(latest, |at| at.min(latest))
     }
 }
 

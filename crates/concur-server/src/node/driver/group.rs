@@ -491,7 +491,12 @@ impl<M: StateMachine> Group<M> {
 
     /// Whether a step has something to do.
     pub(crate) fn is_due(&self, now: Time) -> bool {
-        self.local.offered || self.local.replica.wake_at() <= now
+        self.wake_at() <= now
+    }
+
+    /// From when on it has.
+    pub(crate) fn wake_at(&self) -> Time {
+        if self.local.offered { Time(0) } else { self.local.replica.wake_at() }
     }
 
     /// One step of the replica. What it wants done is in `out`.

@@ -26,6 +26,7 @@ use crate::node::error::NodeError;
 use crate::node::files::forget_last_alive;
 use crate::node::peers::FromPeer;
 use crate::random::random;
+use crate::seldom::Seldom;
 use concur_core::GroupId;
 use concur_network::Envelope;
 use state::{HostedGroup, Membership, Phase, Room, Upkeep};
@@ -55,6 +56,7 @@ impl Host {
             sync_at: next_sync(now),
             room: Room::new(now),
             shown: Fullness::default(),
+            engine_wakes: Seldom::default(),
             engine_failed: None,
             refused: None,
             phase: Phase::Running,
@@ -67,7 +69,7 @@ impl Host {
     /// Takes what came from peers, further threads and the engine; returns whether there was anything.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
         let mut any = self.poll_peers(cx) | self.poll_threads(cx)? | self.poll_stop(cx);
-        while let Poll::Ready(Some(event)) = self.parts.engine_events.poll_recv(cx) {
+        while let Poll::Ready(Some(event)) = self.engine_wakes.poll(cx, |cx| self.parts.engine_events.poll_recv(cx)) {
             any = true;
             self.engine_told(event);
         }

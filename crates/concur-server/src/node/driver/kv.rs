@@ -9,6 +9,7 @@
 use super::group::{GroupTasks, LocalReplica};
 use crate::handle::store::{WatchRequests, takes_space};
 use crate::handle::{GroupStatus, Pulse};
+use crate::seldom::Seldom;
 use crate::watch::{Hub, WatchRequest};
 use bytes::Bytes;
 use concur_core::Wire;
@@ -48,6 +49,7 @@ pub(crate) struct StoreTasksOptions {
 pub(crate) struct StoreTasks {
     options: StoreTasksOptions,
     taken: Vec<WatchRequest>,
+    watch_wakes: Seldom,
     /// Since when the times below count.
     began: Instant,
     auto_compaction: AutoCompaction,
@@ -68,6 +70,7 @@ impl StoreTasks {
         Self {
             options,
             taken: Vec::new(),
+            watch_wakes: Seldom::default(),
             began: Instant::now(),
             auto_compaction,
             sample_at_ms: 0,
@@ -128,7 +131,7 @@ impl StoreTasks {
 impl GroupTasks<Kv> for StoreTasks {
     fn poll(&mut self, cx: &mut Context<'_>, local: &mut LocalReplica<Kv>) -> bool {
         let mut taken = std::mem::take(&mut self.taken);
-        let _ = self.options.watches.poll_recv_many(cx, &mut taken, WATCHES_MAX);
+        let _ = self.watch_wakes.poll(cx, |cx| self.options.watches.poll_recv_many(cx, &mut taken, WATCHES_MAX));
         let any = !taken.is_empty();
         for request in taken.drain(..) {
             self.options.hub.handle(request, local.replica.machine());

@@ -5,6 +5,7 @@ use super::clock::{Clock, Nodes};
 use super::group::{Group, LocalReplica};
 use super::reach::Reach;
 use super::views::Views;
+use crate::seldom::Seldom;
 use concur_core::{GroupId, StateMachine};
 use std::pin::Pin;
 use std::time::{Duration, Instant};
@@ -21,6 +22,7 @@ pub(crate) struct Driver<M: StateMachine> {
     pub(super) clock: Clock,
     pub(super) nodes: Nodes,
     pub(super) timer: Pin<Box<Sleep>>,
+    pub(super) timer_wakes: Seldom,
     pub(super) tick_at: Instant,
     /// Nothing becomes durable in the engine.
     pub(super) engine_waits: bool,
@@ -35,8 +37,8 @@ impl<M: StateMachine> Driver<M> {
     pub(crate) fn new(mut groups: Vec<Group<M>>, behind: SharedBehind, host: Reach, clock: Clock) -> Self {
         groups.sort_by_key(|group| group.local.id);
         let (timer, tick_at) = (Box::pin(tokio::time::sleep(Duration::ZERO)), Instant::now());
-        let (views, nodes) = Default::default();
-        Self { views, groups, behind, host, clock, nodes, timer, tick_at, engine_waits: false, closing: false, ended: false }
+        let (views, nodes, timer_wakes) = Default::default();
+        Self { views, groups, behind, host, clock, nodes, timer, timer_wakes, tick_at, engine_waits: false, closing: false, ended: false }
     }
 
     /// The replica of one of this driver's groups.

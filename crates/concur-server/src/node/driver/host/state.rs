@@ -7,6 +7,7 @@ use crate::node::driver::group::{Condition, Wanted};
 use crate::node::driver::proxy::GroupThread;
 use crate::node::measure::Measure;
 use crate::node::peers::{FromPeer, Listed, Peer, Peers};
+use crate::seldom::Seldom;
 use concur_core::{GroupId, Ticket};
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;
@@ -57,6 +58,7 @@ pub(crate) struct Host {
     pub(super) membership: Membership,
     pub(super) upkeep: Upkeep,
     pub(super) sync_at: Instant,
+    pub(super) engine_wakes: Seldom,
     pub(super) room: Room,
     /// What the node refuses, as the drivers were told.
     pub(super) shown: Fullness,

@@ -4,6 +4,7 @@ use super::distance::Way;
 use super::framed::{self, PING_EVERY, Reader, Tag, Writer};
 use super::hello::{Kind, MESSAGE_BYTES_MAX, REFUSED, Refusal, Shared};
 use crate::node::peers::known::{FromPeer, INBOX_MAX, Listed, Met, lock};
+use crate::seldom::Seldom;
 use crate::serve::{Answering, Divert};
 use bytes::{Buf, Bytes};
 use concur_core::Wire;
@@ -16,6 +17,7 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -197,7 +199,7 @@ impl Accepting {
     async fn read_framed(&self, from: &Admitted, mut reader: Reader, mut writer: Writer) -> io::Result<()> {
         let mut intervals = tokio::time::interval(PING_EVERY);
         intervals.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut silent_intervals = 0;
+        let (mut silent_intervals, mut ticks) = (0, Seldom::default());
         while silent_intervals <= SILENT_INTERVALS_MAX {
             let (mut envelopes, mut log_durable) = (Vec::new(), 0);
             while let Some((tag, mut body)) = reader.take()? {
@@ -217,7 +219,7 @@ impl Accepting {
             }
             tokio::select! {
                 biased;
-                _ = intervals.tick() => {
+                _ = poll_fn(|cx| ticks.poll(cx, |cx| intervals.poll_tick(cx))) => {
                     if silent_intervals == 0 {
                         answer(&mut writer, Tag::RECEIVING, Bytes::new()).await?;
                     }

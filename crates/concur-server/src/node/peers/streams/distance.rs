@@ -35,7 +35,10 @@ impl Way {
     /// Delivers a message. Returns whether the node still listens.
     pub(super) async fn send(&self, message: FromPeer) -> bool {
         match self {
-            Self::Near(inbox) => inbox.send(message).await.is_ok(),
+            Self::Near(inbox) => match inbox.try_send(message) {
+                Ok(()) => true,
+                Err(refused) => inbox.send(refused.into_inner()).await.is_ok(),
+            },
             Self::Far(travels, sender) => sender.send((Instant::now() + *travels, message)).await.is_ok(),
         }
     }

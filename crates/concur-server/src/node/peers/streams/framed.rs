@@ -162,10 +162,8 @@ impl Writer {
     /// Ready once the socket has taken every queued frame.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.frames.is_empty() {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
             let parts = self.frames.iter().flat_map(|(header, body)| [&header[..], &body[..]]);
-            slices.iter_mut().zip(parts).for_each(|(slice, part)| *slice = IoSlice::new(part));
-            let mut slices = &mut slices[..SLICES_MAX.min(2 * self.frames.len())];
+            let mut slices = &mut parts.take(SLICES_MAX).map(IoSlice::new).collect::<Vec<_>>()[..];
             IoSlice::advance_slices(&mut slices, self.written);
             match ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, slices))? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
