@@ -23,6 +23,7 @@ pub struct Shrunk {
 pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<Shrunk> {
     let kind = kind(&run(schedule))?;
     let mut shrinking = Shrinking { best: schedule.clone(), kind, until: Instant::now() + budget, runs: 1 };
+    shrinking.ends();
     loop {
         let before = size(&shrinking.best);
         shrinking.episodes();
@@ -79,6 +80,20 @@ impl Shrinking {
             self.best = smaller;
         }
         fails
+    }
+
+    /// Keeps only the first operations of every client. Otherwise the other steps may trade an early failure for a late one, which needs
+    /// all operations before it to come at its moment.
+    fn ends(&mut self) {
+        for kept in (0..).map(|power| 1 << power) {
+            let mut smaller = self.best.clone();
+            for group in 0..=smaller.others.len() {
+                smaller.clients_of(group).iter_mut().for_each(|client| client.operations.truncate(kept));
+            }
+            if size(&smaller) == size(&self.best) || self.offer(smaller) {
+                return;
+            }
+        }
     }
 
     fn episodes(&mut self) {
