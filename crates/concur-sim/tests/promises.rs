@@ -33,6 +33,15 @@ fn history_with_many_unanswered_writes_to_one_key_gets_a_verdict() {
     assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
 }
 
+/// In this run a torn write leaves old bytes in a frame's padding, and the fault draws one of them.
+#[test]
+fn flipped_byte_is_never_one_of_a_frames_padding() {
+    let options = Options { replicas: Some(5), ..Options::new(concur_decision::find("epaxos").expect("registered")) };
+    let outcome = run(&Schedule::draw(&options, 1_008_357));
+    assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
+    assert_eq!(outcome.met.contains("byte flipped"), outcome.met.contains("damage refused at restart"));
+}
+
 #[test]
 fn protocol_without_quorums_is_caught_and_shrunk() {
     let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<Hasty>()) };

@@ -109,7 +109,7 @@ impl World<'_> {
             let (segment, offset) = (position / segment_bytes, position % segment_bytes);
             let within = offset % BLOCK as u64;
             let readable = disk.read(segment, offset - within, &mut block).is_ok();
-            if readable && block[within as usize] != 0 {
+            if readable && block[within as usize] != 0 && !is_padding(disk, segment, offset) {
                 disk.flip(segment, offset, 1 << self.rng.below(8));
                 self.nodes[index].flipped = Some(Fault::FlippedByte);
                 self.met.insert("byte flipped");
@@ -117,4 +117,21 @@ impl World<'_> {
             }
         }
     }
+}
+
+/// Whether a byte of the log lies behind its frame's body. It need not be zero: in a reused segment, a power loss may keep the sectors
+/// of a frame and not those of its padding.
+fn is_padding(disk: &mut MemDisk, segment: u64, offset: u64) -> bool {
+    const FRAME_HEADER_BYTES: u64 = 48;
+    const BODY_LENGTH_AT: usize = 40;
+    let (mut block, mut end) = (vec![0; BLOCK], BLOCK as u64);
+    while end <= offset {
+        let frame = end.next_multiple_of(BLOCK as u64);
+        if offset < frame || disk.read(segment, frame, &mut block).is_err() {
+            return true;
+        }
+        let length = block[BODY_LENGTH_AT..].first_chunk().expect("a block has a whole header");
+        end = frame + FRAME_HEADER_BYTES + u64::from(u32::from_le_bytes(*length));
+    }
+    false
 }
