@@ -213,6 +213,9 @@ pub struct PausesArgs {
     /// How long writes are looked at while nothing happens; on the busy machine 30 s at most.
     #[arg(long, env = "CONCUR_BENCH_PAUSES_STEADY", value_parser = duration, default_value = "5m", value_name = "DURATION")]
     pub steady: Duration,
+    /// How long the disk must not have stalled before each measurement begins; it begins after five such tries anyway.
+    #[arg(long, env = "CONCUR_BENCH_PAUSES_CALM", value_parser = duration, default_value = "3s", value_name = "DURATION")]
+    pub calm: Duration,
     /// Measure only the idle machine while nothing happens.
     #[arg(long, env = "CONCUR_BENCH_PAUSES_STEADY_ONLY")]
     pub steady_only: bool,

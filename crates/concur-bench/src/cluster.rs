@@ -40,6 +40,21 @@ const STARTS_MAX: usize = 3;
 /// How many of a failed node's last messages are shown.
 const MESSAGES_SHOWN: usize = 12;
 
+/// How long something took that happened to a cluster.
+pub(crate) struct Took {
+    pub(crate) time: Duration,
+    /// When a member was promoted, if one was.
+    pub(crate) promoted: Option<Duration>,
+    /// Whether the benchmark stopped waiting for that member to serve.
+    pub(crate) given_up: bool,
+}
+
+impl From<Duration> for Took {
+    fn from(time: Duration) -> Self {
+        Self { time, promoted: None, given_up: false }
+    }
+}
+
 /// A program that serves etcd's API and how it is started.
 #[derive(Debug, Clone)]
 pub(crate) struct System {
@@ -131,9 +146,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Adds a member as operators do: registers it, starts it without data, and promotes it once it has caught up. Returns how long the
-    /// last two steps took.
-    pub(crate) fn join(&mut self, start: Start) -> Result<Duration, BenchError> {
+    /// Adds a member, and measures from its start until it acknowledges a put after its promotion.
+    pub(crate) fn join(&mut self, start: Start) -> Result<Took, BenchError> {
         let (runtime, place, ports) = (load::runtime()?, self.nodes.len(), free_ports(2)?);
         let url = peer_url(ports[1]);
         let (server, within) = (&self.nodes[0].client, CHANGED_WITHIN);
@@ -145,7 +159,11 @@ impl Cluster {
         self.renew_guard()?;
         let server = &self.nodes[0].client;
         runtime.block_on(async { Members::through(server)?.promote(id, within).await })?;
-        Ok(began.elapsed())
+        let promoted = began.elapsed();
+        // etcd promotes a learner that has yet to load its snapshot, and that one votes only once it has applied its promotion.
+        let given_up = self.wait_for(place, READY_WITHIN).is_err();
+        self.check_alive()?;
+        Ok(Took { time: began.elapsed(), promoted: Some(promoted), given_up })
     }
 
     /// Removes the member that joined last, and deletes its data.

@@ -5,14 +5,15 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concur_proto::etcdserverpb::PutRequest;
-use concur_proto::etcdserverpb::kv_client::KvClient;
+use concur_proto::etcdserverpb::{PutRequest, PutResponse};
 use hdrhistogram::Histogram;
 use tokio::task::LocalSet;
 use tonic::transport::{Channel, Endpoint as Dial};
 
 use crate::compare::CONNECTIONS_MAX;
 use crate::measure::{LATENCY_NS_MAX, Latency, histogram};
+use crate::probe::Probe;
+use crate::wire::{Call, Caller, Link};
 use crate::{BenchError, Endpoint};
 
 /// What a step measured.
@@ -40,43 +41,49 @@ const STRIDE: u64 = 7919;
 
 /// How paced puts went.
 pub(crate) struct Paced {
+    took: Duration,
+    /// The longest wait, without the time for which the probe saw the disk stall meanwhile.
+    pub(crate) unstalled_max: Duration,
     taken: Histogram<u64>,
     errors: u64,
 }
 
 impl Paced {
     /// Puts until `end` completes, and waits for the last answers.
-    pub(crate) async fn run(channels: &[Channel], pace: &Pace, end: impl Future<Output = ()>) -> Seen {
+    pub(crate) async fn run(endpoints: &[Endpoint], pace: &Pace, probe: &Probe, end: impl Future<Output = ()>) -> Self {
         let value = Bytes::from(vec![b'v'; pace.value_bytes]);
         let key = |number: u64| Bytes::from(format!("{}{:08}", pace.prefix, number.wrapping_mul(STRIDE) % pace.keys));
-        let began = Instant::now();
-        let paced = Self::each(channels, pace.rate, end, |number| (key(number), value.clone()), |_, _| {}).await;
-        Seen { took: began.elapsed(), latency: Latency::of(&paced.taken), errors: paced.errors }
+        Self::each(endpoints, pace.rate, probe, end, |number| (key(number), value.clone()), |_, _| {}).await
     }
 
     /// Puts what `what` says, and tells `sent` of each as it leaves.
     pub(crate) async fn each(
-        channels: &[Channel],
+        endpoints: &[Endpoint],
         rate: f64,
+        probe: &Probe,
         end: impl Future<Output = ()>,
         what: impl Fn(u64) -> (Bytes, Bytes),
         mut sent: impl FnMut(u64, Instant),
     ) -> Self {
-        let seen = Rc::new(RefCell::new(Self { taken: histogram(), errors: 0 }));
+        let seen = Rc::new(RefCell::new(Self { took: Duration::ZERO, unstalled_max: Duration::ZERO, taken: histogram(), errors: 0 }));
+        let links: Vec<_> =
+            endpoints.iter().cycle().take(CONNECTIONS_MAX).map(|endpoint| Link::new(endpoint.clone(), CALL_WITHIN)).collect();
         let (local, interval, start) = (LocalSet::new(), Duration::from_secs_f64(1.0 / rate), Instant::now());
         let send = async {
             for number in 0u64.. {
                 let due = start + interval.mul_f64(number as f64);
                 tokio::time::sleep_until(due.into()).await;
                 let (key, value) = what(number);
-                let mut client = KvClient::new(channels[number as usize % channels.len()].clone());
-                let seen = seen.clone();
+                let mut caller = Caller::new(links[number as usize % links.len()].clone(), CALL_WITHIN);
+                let (seen, probe, stalled) = (seen.clone(), probe.clone(), probe.stalled());
                 sent(number, Instant::now());
                 local.spawn_local(async move {
-                    let answer = client.put(PutRequest { key, value, ..PutRequest::default() }).await;
+                    let answer = caller.call::<PutResponse>(Call::Put, &PutRequest { key, value, ..PutRequest::default() }).await;
                     let mut seen = seen.borrow_mut();
                     seen.errors += u64::from(answer.is_err());
-                    record(&mut seen.taken, due.elapsed());
+                    let waited = due.elapsed();
+                    record(&mut seen.taken, waited);
+                    seen.unstalled_max = seen.unstalled_max.max(waited.saturating_sub(probe.stalled() - stalled));
                 });
             }
         };
@@ -86,11 +93,13 @@ impl Paced {
             })
             .await;
         local.await;
-        Rc::into_inner(seen).expect("no put is under way").into_inner()
+        Self { took: start.elapsed(), ..Rc::into_inner(seen).expect("no put is under way").into_inner() }
     }
-}
 
-impl Paced {
+    pub(crate) fn seen(&self) -> Seen {
+        Seen { took: self.took, latency: Latency::of(&self.taken), errors: self.errors }
+    }
+
     pub(crate) fn answered(&self) -> u64 {
         self.taken.len() - self.errors
     }

@@ -11,13 +11,14 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::cluster::{Cluster, NODES, Start, System};
+use crate::cluster::{Cluster, NODES, Start, System, Took};
 use crate::compare::{concur, durable_filesystem, etcd, in_own_directory};
 use crate::measure::Latency;
-use crate::pace::{Pace, Paced, Seen, channels};
+use crate::pace::{Pace, Paced, Seen};
+use crate::probe::{Probe, settle};
 use crate::text::grouped;
 use crate::workload::{Shape, Workload};
-use crate::{BenchError, Machine, PausesArgs, SystemUsed, bulk, load, probe};
+use crate::{BenchError, Machine, PausesArgs, SystemUsed, bulk, load};
 
 /// What keys begin with.
 const PREFIX: &str = "pauses/";
@@ -59,12 +60,18 @@ pub struct Moment {
     pub what: String,
     /// Other processes that competed for a core each.
     pub busy: usize,
-    /// How long it took.
+    /// How long it took: until a member that joins or comes back acknowledged a put.
     pub took_seconds: f64,
+    /// Whether the member still did not serve then, and the benchmark went on.
+    pub given_up: bool,
+    /// When the cluster promoted a member that joins.
+    pub promoted_seconds: Option<f64>,
     /// How long writes waited.
     pub latency: Latency,
     /// The longest sync of one block, by the benchmark itself on the same disk.
     pub disk_max_us: f64,
+    /// The longest wait of a write, without the time for which such a sync stalled meanwhile.
+    pub unstalled_max_us: f64,
     /// Writes that failed.
     pub errors: u64,
 }
@@ -114,7 +121,7 @@ impl<S: FnMut(&str)> Turn<'_, S> {
         self.cluster.keep_busy(busy)?;
         self.moment("nothing", None, |_| {
             std::thread::sleep(steady);
-            Ok(steady)
+            Ok(steady.into())
         })?;
         if self.args.steady_only {
             return Ok(());
@@ -127,7 +134,7 @@ impl<S: FnMut(&str)> Turn<'_, S> {
         for _ in 0..self.args.restarts {
             let leader = self.cluster.leader()?;
             let follower = (0..NODES).rev().find(|place| leader != Some(*place)).expect("one of several leads at most");
-            self.moment("a member comes back", Some(follower), |cluster| cluster.restart(start, follower))?;
+            self.moment("a member comes back", Some(follower), |cluster| cluster.restart(start, follower).map(Took::from))?;
         }
         Ok(())
     }
@@ -137,51 +144,62 @@ impl<S: FnMut(&str)> Turn<'_, S> {
         &mut self,
         what: &str,
         absent: Option<usize>,
-        act: impl FnOnce(&mut Cluster) -> Result<Duration, BenchError> + Send,
+        act: impl FnOnce(&mut Cluster) -> Result<Took, BenchError> + Send,
     ) -> Result<(), BenchError> {
-        settle_disk(self.start.dir);
+        settle(self.start.dir, self.args.calm).map_err(unprobed)?;
         let (args, cluster, runtime) = (self.args, &mut self.cluster, load::runtime()?);
         let asked = cluster.endpoints().into_iter().enumerate().filter(|(place, _)| Some(*place) != absent);
         let asked: Vec<_> = asked.map(|(_, endpoint)| endpoint).collect();
         let pace = Pace { rate: args.rate, value_bytes: args.value_bytes, prefix: PREFIX, keys: args.keys };
-        let (acted, seen, probed) = std::thread::scope(|scope| {
-            let ((probes, end), dir) = (std::sync::mpsc::channel(), self.start.dir);
-            let probing = scope.spawn(move || probe::longest_sync(dir, &end));
+        let probe = &Probe::default();
+        let (acted, paced, probed) = std::thread::scope(|scope| {
+            let ((end, probes), dir) = (oneshot::channel::<()>(), self.start.dir);
+            let probing = scope.spawn(move || probe.run(dir, |_| !end.is_closed()));
             let (done, is_done) = oneshot::channel::<()>();
             let acting = scope.spawn(|| {
                 let acted = act(cluster);
                 drop(done);
                 acted
             });
-            let seen = runtime.block_on(async {
+            let paced = runtime.block_on(async {
                 let end = async {
                     drop(is_done.await);
                     tokio::time::sleep(AFTER).await;
                 };
-                Ok::<_, BenchError>(Paced::run(&channels(&asked)?, &pace, end).await)
+                Paced::run(&asked, &pace, probe, end).await
             });
             drop(probes);
-            (acting.join().expect("whatever happens to a cluster does not panic"), seen, probing.join().expect("nor does the probe"))
+            (acting.join().expect("whatever happens to a cluster does not panic"), paced, probing.join().expect("nor does the probe"))
         });
-        let disk_max_us = probed.map_err(|error| BenchError::Failed(format!("the disk cannot be probed: {error}")))?.as_secs_f64() * 1e6;
-        let (took, Seen { latency, errors, .. }) = (acted?, seen?);
+        let disk_max_us = probed.map_err(unprobed)?.as_secs_f64() * 1e6;
+        let (Took { time: took, promoted, given_up }, Seen { latency, errors, .. }) = (acted?, paced.seen());
         self.cluster.check_alive()?;
         (self.say)(&format!(
-            "{} · {what}, {} busy processes · {:.1} s · a put p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms · disk {:.1} ms · errors {errors}",
+            "{} · {what}, {} busy processes · {}{:.1} s · a put p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms · disk {:.1} ms · errors {errors}",
             self.start.system.name,
             self.busy,
+            if given_up { "over " } else { "" },
             took.as_secs_f64(),
             latency.p50_us / 1e3,
             latency.p99_us / 1e3,
             latency.max_us / 1e3,
             disk_max_us / 1e3
         ));
-        self.moments.push(Moment { what: what.into(), busy: self.busy, took_seconds: took.as_secs_f64(), latency, disk_max_us, errors });
+        self.moments.push(Moment {
+            what: what.into(),
+            busy: self.busy,
+            took_seconds: took.as_secs_f64(),
+            given_up,
+            promoted_seconds: promoted.map(|promoted| promoted.as_secs_f64()),
+            latency,
+            disk_max_us,
+            unstalled_max_us: paced.unstalled_max.as_secs_f64() * 1e6,
+            errors,
+        });
         Ok(())
     }
 }
 
-/// Waits for what the file system has put off, such as freeing the files of a member that left: it is no part of the next moment.
-fn settle_disk(dir: &Path) {
-    drop(std::process::Command::new("sync").arg("-f").arg(dir).output());
+fn unprobed(error: std::io::Error) -> BenchError {
+    BenchError::Failed(format!("the disk cannot be probed: {error}"))
 }

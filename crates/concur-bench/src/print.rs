@@ -184,8 +184,11 @@ pub(crate) fn pauses(pauses: &Pauses) -> String {
     let cell = theirs.map_or(String::new(), |theirs| format!(" A cell is {} / {}.", ours.system.name, theirs.system.name));
     let (keys, value_bytes, rate) = (grouped(pauses.keys), pauses.value_bytes, grouped(pauses.rate as u64));
     _ = writeln!(text, "{keys} keys with {value_bytes}-byte values, put again {rate} times a second.{cell}\n");
-    _ = writeln!(text, "| what happens | busy processes besides | took | puts: p50 | p99 | longest | longest sync of one block | failed |");
-    _ = writeln!(text, "| --- | --- | --- | --- | --- | --- | --- | --- |");
+    _ = writeln!(
+        text,
+        "| what happens | busy processes besides | took | promoted after | puts: p50 | p99 | longest | longest sync of one block | longest put without stalls | failed |"
+    );
+    _ = writeln!(text, "|{}", " --- |".repeat(10));
     for (place, ours) in ours.moments.iter().enumerate() {
         let theirs = theirs.and_then(|theirs| theirs.moments.get(place));
         let both = |show: &dyn Fn(&Moment) -> String| match theirs {
@@ -193,11 +196,14 @@ pub(crate) fn pauses(pauses: &Pauses) -> String {
             None => show(ours),
         };
         let cells = [
-            both(&|moment| format!("{:.1} s", moment.took_seconds)),
+            both(&|moment| format!("{}{:.1} s", if moment.given_up { "over " } else { "" }, moment.took_seconds)),
+            ours.promoted_seconds
+                .map_or(String::new(), |_| both(&|moment| format!("{:.1} s", moment.promoted_seconds.unwrap_or_default()))),
             both(&|moment| time(moment.latency.p50_us)),
             both(&|moment| time(moment.latency.p99_us)),
             both(&|moment| time(moment.latency.max_us)),
             both(&|moment| time(moment.disk_max_us)),
+            both(&|moment| time(moment.unstalled_max_us)),
             both(&|moment| grouped(moment.errors)),
         ];
         _ = writeln!(text, "| {} | {} | {} |", ours.what, ours.busy, cells.join(" | "));

@@ -24,10 +24,11 @@ use crate::compare::{CONNECTIONS_MAX, concur, durable_filesystem, etcd, in_own_d
 use crate::load::{self, Plan, Until};
 use crate::measure::{Latency, histogram};
 use crate::pace::{CALL_WITHIN, Pace, Paced, Seen, channels, record};
+use crate::probe::Probe;
 use crate::text::grouped;
 use crate::usage;
 use crate::workload::Workload;
-use crate::{BenchError, Machine, ScaleArgs, SystemUsed};
+use crate::{BenchError, Endpoint, Machine, ScaleArgs, SystemUsed};
 
 /// Calls under way at once while leases are granted.
 const GRANTERS: usize = 64;
@@ -122,20 +123,22 @@ fn turn(args: &ScaleArgs, system: &System, dir: &Path, say: &mut impl FnMut(&str
     done(&mut cluster, format!("{} clients putting at once", grouped(args.clients as u64)), "a put", seen)?;
 
     let channels = runtime.block_on(async { channels(&cluster.endpoints()) })?;
-    let (watchers, seen) = runtime.block_on(watchers::open_and_measure(args, &channels))?;
+    let (watchers, seen) = runtime.block_on(watchers::open_and_measure(args, &cluster.endpoints(), &channels))?;
     done(&mut cluster, format!("{} watchers", grouped(args.watchers as u64)), "put to event", seen)?;
     runtime.block_on(watchers.close());
 
     let granted_at = Instant::now();
     let seen = runtime.block_on(grant(args, &channels))?;
     done(&mut cluster, format!("{} leases with a key each", grouped(args.leases as u64)), "a grant", seen)?;
-    let seen = runtime.block_on(drain(args, &channels, granted_at + args.lease_ttl))?;
+    let seen = runtime.block_on(drain(args, &cluster.endpoints(), &channels, granted_at + args.lease_ttl))?;
     done(&mut cluster, format!("{} leases ending", grouped(args.leases as u64)), "a put meanwhile", seen)?;
 
     let began = Instant::now();
     load::fill(&plan(args, &cluster, CONNECTIONS_MAX, CONNECTIONS_MAX))?;
     let took = began.elapsed();
-    let seen = runtime.block_on(async { Paced::run(&channels, &pace(args), tokio::time::sleep(args.duration)).await });
+    let seen = runtime.block_on(async {
+        Paced::run(&cluster.endpoints(), &pace(args), &Probe::default(), tokio::time::sleep(args.duration)).await.seen()
+    });
     done(&mut cluster, format!("{} keys", grouped(args.keys)), "a put after", Seen { took, ..seen })?;
     Ok(Scaled { system: SystemUsed::of(system), steps })
 }
@@ -208,7 +211,7 @@ async fn grant(args: &ScaleArgs, channels: &[Channel]) -> Result<Seen, BenchErro
 }
 
 /// Puts at an even pace from when the first lease is due to end until none of their keys is left.
-async fn drain(args: &ScaleArgs, channels: &[Channel], due: Instant) -> Result<Seen, BenchError> {
+async fn drain(args: &ScaleArgs, endpoints: &[Endpoint], channels: &[Channel], due: Instant) -> Result<Seen, BenchError> {
     tokio::time::sleep_until(due.into()).await;
     let (began, channel) = (Instant::now(), channels[0].clone());
     let gone = async {
@@ -222,7 +225,7 @@ async fn drain(args: &ScaleArgs, channels: &[Channel], due: Instant) -> Result<S
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
     };
-    let seen = Paced::run(channels, &pace(args), gone).await;
+    let seen = Paced::run(endpoints, &pace(args), &Probe::default(), gone).await.seen();
     if began.elapsed() >= DRAIN_WITHIN {
         return Err(BenchError::Failed(format!("the leases did not end within {} s of their time", DRAIN_WITHIN.as_secs())));
     }

@@ -35,7 +35,16 @@ fn large_finds_every_key_and_previous_value_after_the_restart() {
 
 #[test]
 fn pauses_can_stop_after_the_steady_part() {
-    let report = bench("pauses --keys 300 --rate 10 --steady 100ms --steady-only");
+    let report = bench("pauses --keys 300 --rate 10 --calm 1ms --steady 100ms --steady-only");
     assert_eq!(report["ours"]["moments"].as_array().unwrap().len(), 1);
     assert!(report["ours"]["moments"][0]["disk_max_us"].as_f64().unwrap() > 0.0);
+}
+
+#[test]
+fn join_lasts_until_the_newcomer_serves() {
+    let report = bench("pauses --keys 300 --rate 10 --calm 1ms --steady 1ms --joins 1 --restarts 0 --busy 0");
+    let join = &report["ours"]["moments"][1];
+    assert_eq!(join["given_up"], false);
+    assert!(join["promoted_seconds"].as_f64().unwrap() < join["took_seconds"].as_f64().unwrap());
+    assert!((1.0..=join["latency"]["max_us"].as_f64().unwrap()).contains(&join["unstalled_max_us"].as_f64().unwrap()));
 }

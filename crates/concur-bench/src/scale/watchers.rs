@@ -16,7 +16,8 @@ use tonic::transport::Channel;
 
 use crate::measure::{Latency, histogram};
 use crate::pace::{CALL_WITHIN, Paced, Seen, record};
-use crate::{BenchError, ScaleArgs};
+use crate::probe::Probe;
+use crate::{BenchError, Endpoint, ScaleArgs};
 
 /// Watchers of one stream.
 const PER_STREAM: usize = 100;
@@ -40,7 +41,11 @@ fn key(number: u64) -> Bytes {
 }
 
 /// Opens the watchers; then puts into their keys at an even pace, and measures from each put's leaving to its event.
-pub(super) async fn open_and_measure(args: &ScaleArgs, channels: &[Channel]) -> Result<(Watchers, Seen), BenchError> {
+pub(super) async fn open_and_measure(
+    args: &ScaleArgs,
+    endpoints: &[Endpoint],
+    channels: &[Channel],
+) -> Result<(Watchers, Seen), BenchError> {
     let board = Arc::new(Mutex::new(Board { sent: HashMap::new(), taken: histogram(), created: 0, told: 0 }));
     let (changed, mut changes) = watch::channel(());
     let (began, mut streams, count) = (Instant::now(), JoinSet::new(), args.watchers as u64);
@@ -58,7 +63,7 @@ pub(super) async fn open_and_measure(args: &ScaleArgs, channels: &[Channel]) -> 
     };
     let value = Bytes::from(vec![b'v'; args.value_bytes]);
     let what = |number: u64| (key(number * STRIDE % count), value.clone());
-    let paced = Paced::each(channels, args.rate, tokio::time::sleep(args.duration), what, sent).await;
+    let paced = Paced::each(endpoints, args.rate, &Probe::default(), tokio::time::sleep(args.duration), what, sent).await;
     let due = paced.answered();
     let all_told = changes.wait_for(|()| board.lock().expect("no watcher panics").told >= due);
     // What has not come by then is counted as missing.
