@@ -19,12 +19,13 @@ pub(crate) fn check() -> Outcome {
     })
 }
 
-/// The filter. A level alone is the node's: at `debug` its libraries would tell of every frame of every connection.
+/// The filter. A level alone is the node's: at `debug` its libraries would tell of every frame of every connection. The node says
+/// nothing at `trace`, and a release build leaves out what libraries say there.
 pub(crate) fn filter() -> EnvFilter {
     let asked = std::env::var(VARIABLE).ok().filter(|filter| !filter.trim().is_empty()).unwrap_or_else(|| "info".into());
     let libraries = LIBRARIES.map(|library| format!(",{library}=info")).concat();
     let is_verbose = ["debug", "trace"].contains(&asked.trim().to_lowercase().as_str());
-    EnvFilter::new(if is_verbose { asked + &libraries } else { asked })
+    EnvFilter::new(if is_verbose { format!("debug{libraries}") } else { asked })
 }
 
 /// What is wrong with a filter.

@@ -123,13 +123,18 @@ impl<'a> Fields<'a> {
         Self { rest: bytes, cold_bytes: bytes.len() }
     }
 
-    #[inline]
+    /// Each length says where the next is, so the processor would wait for one line after the other.
+    #[cold]
+    fn preload(&mut self) {
+        self.cold_bytes = self.rest.len().saturating_sub(AHEAD_BYTES);
+        let ahead = &self.rest[..self.rest.len() - self.cold_bytes];
+        std::hint::black_box(ahead.iter().step_by(CACHE_LINE_BYTES).fold(0, |all, byte| all ^ byte));
+    }
+
+    #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
         if self.rest.len() <= self.cold_bytes {
-            // Each length says where the next is, so the processor would wait for one line after the other.
-            self.cold_bytes = self.rest.len().saturating_sub(AHEAD_BYTES);
-            let ahead = &self.rest[..self.rest.len() - self.cold_bytes];
-            std::hint::black_box(ahead.iter().step_by(CACHE_LINE_BYTES).fold(0, |all, byte| all ^ byte));
+            self.preload();
         }
         let length = take_varint(&mut self.rest)?;
         self.rest.split_off(..usize::try_from(length).ok()?)

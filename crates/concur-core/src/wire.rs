@@ -156,6 +156,17 @@ pub fn encoded(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     bytes
 }
 
+/// The same for an encoding of about so many bytes, and no more. A large one is written in place.
+pub fn encoded_within(bytes: usize, put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    const IN_PLACE_BYTES_MIN: usize = 2 << 10;
+    if bytes < IN_PLACE_BYTES_MIN {
+        return encoded(put);
+    }
+    let mut out = Vec::with_capacity(bytes);
+    put(&mut out);
+    out.into()
+}
+
 /// Appends a variable-length unsigned integer.
 #[inline]
 pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
@@ -167,8 +178,19 @@ pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
 }
 
 /// Takes a variable-length unsigned integer from the front of a slice.
-#[inline]
+#[inline(always)]
 pub fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let number;
+    (number, *rest) = match **rest {
+        [a @ ..0x80, ref later @ ..] => (a.into(), later),
+        [a, b @ ..0x80, ref later @ ..] => (u64::from(a & 0x7f) | u64::from(b) << 7, later),
+        _ => return take_long_varint(rest),
+    };
+    Some(number)
+}
+
+#[inline]
+fn take_long_varint(rest: &mut &[u8]) -> Option<u64> {
     let (mut number, mut shift) = (0, 0);
     loop {
         let byte = *rest.split_off_first()?;

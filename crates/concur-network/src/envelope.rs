@@ -1,7 +1,7 @@
 //! The messages between replicas of one group: those of the protocol, and those that the replica exchanges for every protocol.
 
 use bytes::Bytes;
-use concur_core::wire::encoded;
+use concur_core::wire::encoded_within;
 use concur_core::{
     BatchId, BootCount, EncodedEntries, Epoch, Footprint, Frontier, GroupId, Instance, Malformed, ReadId, Reader, Run, Value, Wire,
     wire_enum, wire_struct,
@@ -160,8 +160,7 @@ impl EncodedChunk {
 
     /// An encoded envelope with this chunk.
     pub fn encode(&self, group: GroupId, epoch: Epoch) -> Bytes {
-        encoded(|out| {
-            out.reserve(64 + self.entries.size_bytes());
+        encoded_within(64 + self.entries.size_bytes(), |out| {
             ((VERSION, group), (epoch, Self::TAG)).put(out);
             self.put(out);
         })
@@ -184,8 +183,7 @@ impl From<StateChunk> for EncodedChunk {
 impl Envelope {
     /// The encoding, behind its version byte.
     pub fn encode(&self) -> Bytes {
-        encoded(|out| {
-            out.reserve(64 + self.body.size_bytes());
+        encoded_within(64 + self.body.size_bytes(), |out| {
             out.push(VERSION);
             self.group.put(out);
             self.epoch.put(out);
