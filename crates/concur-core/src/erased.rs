@@ -204,6 +204,10 @@ pub trait AnyProtocol {
     fn is_notice(&self, _message: &Bytes) -> bool {
         false
     }
+    /// See [`Protocol::up_to_date`].
+    fn up_to_date(&self) -> ReplicaSet {
+        ReplicaSet::EMPTY
+    }
     /// Its state for people and tests.
     fn inspect(&self) -> Inspection;
     /// The ticket of the last record that it persisted.
@@ -352,6 +356,10 @@ impl<P: Protocol> AnyProtocol for Erased<P> {
     fn checkpoint_lazily(&self) -> Records {
         let epoch = self.context.config.epoch;
         Box::new(self.protocol.checkpoint().into_iter().map(move |record| in_epoch(epoch, &record)))
+    }
+
+    fn up_to_date(&self) -> ReplicaSet {
+        self.protocol.up_to_date()
     }
 
     fn inspect(&self) -> Inspection {

@@ -56,6 +56,12 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
 
     /// Its state for people and tests, in one shape for every protocol.
     fn inspect(&self) -> Inspection;
+
+    /// If this replica leads: the voters that have answered every proposal that is decided. A quorum of them gets the next proposal at
+    /// once, and the others may get it a moment later. By default none is known, and everybody gets everything at once.
+    fn up_to_date(&self) -> ReplicaSet {
+        ReplicaSet::EMPTY
+    }
 }
 
 /// Whether a message travels ahead of bulk data: elections, heartbeats, leases.

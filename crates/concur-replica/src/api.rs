@@ -381,7 +381,7 @@ pub struct Output {
     pub through: Ticket,
     /// Messages that may leave at once.
     pub sends: Vec<Outgoing>,
-    /// The places in `sends`, in order, of notices for which no client waits. They may wait a moment for the next message.
+    /// The places in `sends`, in order, of messages for which no client waits. They may wait a moment for the next message.
     pub unhurried: Vec<usize>,
     /// Replies to clients.
     pub replies: Vec<(Token, Result<Reply, Refused>)>,

@@ -169,7 +169,7 @@ impl<M: StateMachine> Replica<M> {
             // The quorums were checked before the change was proposed.
             Err(error) => panic!("{error}: no vote can begin in {:?}", self.settings.configuration),
         }
-        self.perform(out);
+        self.perform(ReplicaSet::EMPTY, out);
         for id in self.peers_here().iter() {
             self.inputs.push_back(AnyInput::Peer(id, Health::Up));
         }

@@ -22,6 +22,7 @@ impl<M: StateMachine> Replica<M> {
         self.pending.expire(now, |token| replies.push((token, Err(Refused::Expired))));
         // What reads and commands wait for may be decided without this replica knowing of it.
         self.decided |= !self.reads.after.is_empty() || self.pending.awaited().next().is_some();
+        self.haste.seeks_quickest = true;
         self.forget_views();
         self.raise_floor();
         self.expire_sessions(out);

@@ -21,6 +21,7 @@
 //! code it is a [`Seal`](concur_core::Seal).) No protocol knows of it.
 //!
 //! - `change` proposes the entry, and `epoch` moves the replica into the next epoch.
+//! - `haste` says which messages may wait for the next.
 //! - `lead` hands the lead over to a preferred voter, by such an entry.
 //! - `feed` and `follow` bring learners, and voters that missed the entry, up to it; `source` and `transfer` send them a snapshot if they
 //!   lack more.
@@ -37,6 +38,7 @@ mod epoch;
 mod execute;
 mod feed;
 mod follow;
+mod haste;
 mod housekeep;
 mod item;
 mod keep;

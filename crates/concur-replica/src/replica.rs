@@ -5,6 +5,7 @@ use crate::item::Item;
 use crate::state::early::Early;
 use crate::state::flights::{Flights, Unanswered};
 use crate::state::following::Following;
+use crate::state::haste::Haste;
 use crate::state::held::Held;
 use crate::state::keeping::Keeping;
 use crate::state::life::Life;
@@ -58,6 +59,7 @@ pub struct Replica<M> {
     pub(crate) decided: bool,
     /// The last step left decisions unapplied, so that its records and votes could go first.
     pub(crate) owes_execution: bool,
+    pub(crate) haste: Haste,
     /// A buffer for the items of a batch; empty between two batches.
     pub(crate) items: Vec<Item>,
     /// The undecided instances that execution waits for, and that the protocol knows of.

@@ -14,13 +14,14 @@ impl<M: StateMachine> Replica<M> {
         let question_every = self.question_every();
         while let Some(input) = self.inputs.pop_front() {
             any = true;
+            let can_wait = self.can_wait_for(&input);
             match self.life.vote_mut() {
                 Some(protocol) => {
                     if !matches!(input, AnyInput::Submit(_) | AnyInput::Read { .. }) {
                         self.unanswered.may_tell(question_every);
                     }
                     protocol.step(self.now, input, &mut self.effects);
-                    self.perform(out);
+                    self.perform(can_wait, out);
                 }
                 None => self.without_vote(input, out),
             }
@@ -28,8 +29,8 @@ impl<M: StateMachine> Replica<M> {
         any
     }
 
-    /// Carries out the protocol's effects.
-    pub(crate) fn perform(&mut self, out: &mut Output) {
+    /// Carries out the protocol's effects. Its messages to the members that `can_wait` are unhurried.
+    pub(crate) fn perform(&mut self, can_wait: ReplicaSet, out: &mut Output) {
         let mut effects = std::mem::take(&mut self.effects);
         // Where clients wait for what these effects decide, if they decide anything.
         let mut waiting: Option<ReplicaSet> = None;
@@ -40,9 +41,8 @@ impl<M: StateMachine> Replica<M> {
                     let waiting = waiting.filter(|_| self.life.vote().is_some_and(|protocol| protocol.is_notice(&message)));
                     let first = out.sends.len();
                     self.hold(self.ticket(after), Held { to, message, urgent }, out);
-                    if let Some(waiting) = waiting {
-                        out.unhurried.extend((first..out.sends.len()).filter(|at| !waiting.contains(out.sends[*at].to)));
-                    }
+                    let unhurried = waiting.map_or(if urgent { ReplicaSet::EMPTY } else { can_wait }, |waiting| to.minus(waiting));
+                    out.unhurried.extend((first..out.sends.len()).filter(|at| unhurried.contains(out.sends[*at].to)));
                 }
                 AnyEffect::Solicit { phase, attempt, message, urgent, after } => {
                     let config = &self.settings.config;
@@ -61,6 +61,9 @@ impl<M: StateMachine> Replica<M> {
                 AnyEffect::Note { name, instance } => out.notes.push((name, instance)),
                 AnyEffect::Dropped { why } => out.notes.push((why, None)),
             }
+        }
+        if waiting.is_some() {
+            self.note_quickest();
         }
         self.effects = effects;
         out.through = self.persisted();

@@ -3,6 +3,7 @@
 use crate::state::early::Early;
 use crate::state::flights::{Flights, Unanswered};
 use crate::state::following::Following;
+use crate::state::haste::Haste;
 use crate::state::image::{Image, MachineImage, is_of_replica};
 use crate::state::keeping::Keeping;
 use crate::state::life::Life;
@@ -16,7 +17,7 @@ use crate::state::transfers::Transfers;
 use crate::state::window::Window;
 use crate::{Output, Recovered, Replica, Settings};
 use bytes::Bytes;
-use concur_core::{AnyBoot, Corrupt, Epoch, Frontier, Mark, Reader, Rng, Start, StateMachine, StoredImage, Ticket, Time, Wire};
+use concur_core::{AnyBoot, Corrupt, Epoch, Frontier, Mark, Reader, ReplicaSet, Rng, Start, StateMachine, StoredImage, Ticket, Time, Wire};
 use concur_execution::Sequencer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -137,13 +138,14 @@ impl<M: StateMachine> Replica<M> {
             sessions_at: now,
             stopping: false,
             owes_execution: false,
+            haste: Haste::default(),
             items: Vec::new(),
             pace: Pace::new(now),
             reconcile_at: now,
             settings,
         };
         replica.agree_on_time();
-        replica.perform(out);
+        replica.perform(ReplicaSet::EMPTY, out);
         replica.raise_floor();
         replica.step(now, wall_ms, out);
         Ok(replica)

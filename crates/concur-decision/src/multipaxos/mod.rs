@@ -79,7 +79,8 @@ pub use state::MultiPaxos;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
 use concur_core::{
-    Ballot, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, REPLICAS_MAX, ReplicaId, Traits,
+    Ballot, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, REPLICAS_MAX, ReplicaId,
+    ReplicaSet, Traits,
 };
 use state::Role;
 
@@ -151,6 +152,11 @@ impl Protocol for MultiPaxos {
 
     fn checkpoint(&self) -> Vec<Record> {
         self.records()
+    }
+
+    fn up_to_date(&self) -> ReplicaSet {
+        let Role::Leader(leader) = &self.role else { return ReplicaSet::EMPTY };
+        leader.those(|peer| peer.has_answered_below(self.slots.decided()))
     }
 
     fn inspect(&self) -> Inspection {

@@ -60,6 +60,10 @@ impl Progress {
         }
     }
 
+    pub(super) fn has_answered_below(&self, slot: u64) -> bool {
+        self.next >= slot && self.in_flight.iter().all(|flight| flight.first >= slot)
+    }
+
     pub(super) fn overdue(&self, now: Time, after: Duration) -> bool {
         self.in_flight.iter().any(|flight| now.since(flight.since) >= after)
     }

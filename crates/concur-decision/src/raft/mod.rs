@@ -51,7 +51,9 @@ mod restart;
 pub(super) mod state;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
-use concur_core::{Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, Traits};
+use concur_core::{
+    Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
+};
 use messages::TERM_MAX;
 pub use messages::{Entry, Message, Point, Record, Term, Timer};
 pub use state::Raft;
@@ -117,6 +119,11 @@ impl Protocol for Raft {
 
     fn checkpoint(&self) -> Vec<Record> {
         self.records()
+    }
+
+    fn up_to_date(&self) -> ReplicaSet {
+        let Role::Leader(leader) = &self.role else { return ReplicaSet::EMPTY };
+        leader.those(|peer| peer.matched >= self.decided)
     }
 
     fn inspect(&self) -> Inspection {

@@ -3,6 +3,7 @@
 pub(crate) mod early;
 pub(crate) mod flights;
 pub(crate) mod following;
+pub(crate) mod haste;
 pub(crate) mod held;
 pub(crate) mod image;
 pub(crate) mod keeping;

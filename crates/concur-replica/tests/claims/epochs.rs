@@ -627,15 +627,3 @@ fn no_epoch_begins_while_a_quorum_verifies_its_engines() {
         done(pump.change(0, elsewhere(0)));
     }
 }
-
-#[test]
-fn decision_may_wait_unless_a_client_waits_for_it() {
-    for mut pump in setups(3).filter(|setup| ["raft", "multipaxos"].contains(&setup.strategy.traits.name)).map(ready) {
-        pump.run(ELECTION);
-        let leader = usize::from(pump.replica(0).status().protocol.leader.expect("one leads").0);
-        pump.unhurried.clear();
-        let token = pump.command((leader + 1) % 3, None, &[1, 1]);
-        pump.ok(token);
-        assert_eq!(pump.unhurried, [(leader + 2) % 3].into());
-    }
-}

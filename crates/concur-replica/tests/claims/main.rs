@@ -2,6 +2,7 @@
 //!
 //! - [`any`]: with every protocol of the registry, three replicas and every kind of fault.
 //! - [`epochs`]: members and strategies change, from every protocol to every other.
+//! - [`haste`]: which messages may wait for the next.
 //! - [`lead`]: preferred leaders.
 //! - [`levels`]: how fresh a read is at each level.
 //! - [`reconcile`]: members whose states differ get the state of one.
@@ -11,6 +12,7 @@
 
 mod any;
 mod epochs;
+mod haste;
 mod hostile;
 mod lead;
 mod levels;

@@ -105,7 +105,7 @@ pub(crate) struct Pump {
     tokens: u64,
     pub(crate) notes: BTreeSet<&'static str>,
     /// To whom a message was sent that may wait.
-    pub(crate) unhurried: BTreeSet<usize>,
+    pub(crate) unhurried: Vec<usize>,
     /// How far the wall clocks were set back.
     pub(crate) wall_back: Duration,
     /// The messages of the latest steps, if a test collects them.
@@ -143,7 +143,7 @@ impl Pump {
             answers: BTreeMap::new(),
             tokens: 0,
             notes: BTreeSet::new(),
-            unhurried: BTreeSet::new(),
+            unhurried: Vec::new(),
             wall_back: Duration::ZERO,
             kept: None,
             setup,

@@ -3,7 +3,8 @@
 //! On a framed connection the driver writes the socket when it flushes, and the dialling task writes only what the socket did not take at once.
 //! A gRPC stream takes everything from the queues in its own task.
 //!
-//! An unhurried envelope waits for the next one, if one soon followed the last: a peer is then woken once for both.
+//! On a *brisk* link, where others soon followed the last ones, unhurried envelopes wait for one that is not, or for [`LINGER`]. The peer is
+//! then woken once for all of them.
 
 use super::framed::{Tag, Writer};
 use bytes::Bytes;
@@ -24,8 +25,16 @@ const FRAMES_MAX: usize = 8192;
 const BULK_BYTES_MAX: usize = 32 << 20;
 /// About how many bytes leave in one message.
 const MESSAGE_BYTES: usize = 1 << 20;
+/// A link is brisk if another envelope followed each of so many unhurried ones within this time. One is not enough: a lone write's decision
+/// soon follows its proposal.
+const BRISK_GAPS: u8 = 2;
+const BRISK_GAP: Duration = Duration::from_millis(1);
+/// For how long after the last unhurried envelope it stays so.
+const BRISK_TIME: Duration = Duration::from_millis(5);
+/// So many bytes are worth a wake-up.
+const LINGER_BYTES_MAX: usize = 64 << 10;
 /// How long an unhurried envelope waits, before the timer rounds that up to the next millisecond.
-const LINGER: Duration = Duration::from_millis(1);
+const LINGER: Duration = Duration::from_millis(2);
 
 /// The queues of one link. The lock is never held across an await, and both sides are on one thread.
 #[derive(Debug, Default)]
@@ -50,10 +59,11 @@ struct Queues {
     log_durable: u64,
     /// Something was pushed since the last flush.
     fresh: bool,
-    /// When an unhurried envelope came that no other has followed yet.
+    /// When the last unhurried envelope came, and whether another has followed it.
     unhurried_at: Option<Instant>,
-    /// Whether another soon followed the one before.
-    is_brisk: bool,
+    is_followed: bool,
+    /// How many before it were soon followed by another, in a row.
+    brisk_gaps: u8,
     /// A connection or an attempt has ended, and the next attempt has not begun.
     unreachable: bool,
     closed: bool,
@@ -85,8 +95,9 @@ impl Outbox {
             return;
         }
         queues.fresh = true;
-        if let Some(at) = queues.unhurried_at.take() {
-            queues.is_brisk = at.elapsed() < LINGER;
+        if let Some(at) = queues.unhurried_at.filter(|_| !queues.is_followed) {
+            queues.is_followed = true;
+            queues.brisk_gaps = if at.elapsed() < BRISK_GAP { queues.brisk_gaps.saturating_add(1) } else { 0 };
         }
         if urgent {
             if queues.urgent.len() >= FRAMES_MAX {
@@ -104,15 +115,19 @@ impl Outbox {
 
     /// Queues a message that may wait for the next.
     pub(super) fn push_unhurried(&self, bytes: Bytes) {
-        let is_alone = {
-            let queues = self.queues();
-            !queues.fresh && queues.unhurried_at.is_none()
-        };
+        let was_fresh = self.queues().fresh;
         self.push(false, bytes);
         let (queues, now) = (&mut *self.queues(), Instant::now());
-        queues.unhurried_at = Some(now);
-        if let (true, Some(framed), Some(waker)) = (is_alone && queues.is_brisk, &mut queues.framed, &queues.waker) {
-            framed.linger.as_mut().reset(now + LINGER);
+        queues.is_followed = false;
+        if queues.unhurried_at.replace(now).is_some_and(|before| now - before > BRISK_TIME) {
+            queues.brisk_gaps = 0;
+        }
+        let lingers = !was_fresh && queues.brisk_gaps >= BRISK_GAPS && queues.bulk_bytes < LINGER_BYTES_MAX;
+        if let (true, Some(framed), Some(waker)) = (lingers, &mut queues.framed, &queues.waker) {
+            // Those that join the first do not make it wait longer.
+            if queues.bulk.len() == 1 {
+                framed.linger.as_mut().reset(now + LINGER);
+            }
             queues.fresh = framed.linger.as_mut().poll(&mut Context::from_waker(waker)).is_ready();
         }
     }
@@ -314,32 +329,69 @@ impl Queues {
 
 #[cfg(test)]
 mod tests {
+    use super::super::framed::{Reader, open};
     use super::*;
 
     fn frame(n: usize) -> Bytes {
         Bytes::from(vec![0; n])
     }
 
-    #[tokio::test]
-    async fn unhurried_envelope_waits_only_on_a_brisk_link_and_leaves_by_itself() {
-        use super::super::framed::open;
+    /// An outbox with its task, and the other end of its connection. Time stands still from then on.
+    async fn connected() -> (Arc<Outbox>, Reader) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialled = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let [ours, theirs] = [dialled, listener.accept().await.unwrap().0].map(|stream| open(concur_tls::Stream::Plain(stream), None));
-        let ((_, writer), (mut reader, _)) = tokio::try_join!(ours, theirs).unwrap();
+        let ((_, writer), (reader, _)) = tokio::try_join!(ours, theirs).unwrap();
         let outbox = Arc::new(Outbox::default());
         outbox.connect_framed(writer, Counter::default());
         let written = outbox.clone();
         tokio::spawn(std::future::poll_fn(move |cx| written.poll_broken(cx)));
         tokio::task::yield_now().await;
-        for is_brisk in [false, true] {
-            outbox.queues().unhurried_at = None;
-            outbox.queues().is_brisk = is_brisk;
-            outbox.push_unhurried(frame(1));
-            outbox.flush();
-            assert_eq!(outbox.queues().bulk.len(), usize::from(is_brisk));
+        tokio::time::pause();
+        (outbox, reader)
+    }
+
+    /// Pushes an unhurried envelope after a gap, and returns how many wait.
+    async fn waiting_after(gap: Duration, outbox: &Outbox) -> usize {
+        tokio::time::advance(gap).await;
+        tokio::task::yield_now().await;
+        outbox.push_unhurried(frame(1));
+        outbox.flush();
+        outbox.queues().bulk.len()
+    }
+
+    #[tokio::test]
+    async fn proposal_and_decision_of_a_lone_write_leave_at_once() {
+        let (outbox, _reader) = connected().await;
+        for gap in [10 * BRISK_GAP, BRISK_GAP / 2].repeat(4) {
+            assert_eq!(waiting_after(gap, &outbox).await, 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn unhurried_envelopes_leave_together_and_in_time_however_many_follow() {
+        let (outbox, mut reader) = connected().await;
+        let mut waiting_max = 0;
+        for _ in 0..40 {
+            waiting_max = waiting_max.max(waiting_after(LINGER / 4, &outbox).await);
+        }
+        assert!((4..=6).contains(&waiting_max), "{waiting_max} waited");
+        tokio::time::resume();
+        for _ in 0..40 {
             assert_eq!(tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap(), (Tag::ENVELOPE, frame(1)));
         }
+    }
+
+    #[tokio::test]
+    async fn hurried_envelope_takes_those_along_that_wait() {
+        let (outbox, _reader) = connected().await;
+        for waiting in [0, 0, 1, 2] {
+            assert_eq!(waiting_after(Duration::ZERO, &outbox).await, waiting);
+        }
+        outbox.push(false, frame(2));
+        outbox.flush();
+        assert!(outbox.queues().bulk.is_empty());
+        assert_eq!(waiting_after(2 * BRISK_TIME, &outbox).await, 0, "the link has rested");
     }
 
     #[test]
