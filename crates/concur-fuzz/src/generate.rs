@@ -6,10 +6,10 @@
 //! transactions that touch the same keys; numbers of an enumeration that mean nothing.
 
 use crate::call::Call;
-use crate::number::{COMPACTED, CURRENT, PICKED};
+use crate::number::{COMPACTED, CURRENT, PICKED, is_picked};
 use bytes::Bytes;
 use concur_proto::etcdserverpb as pb;
-use pb::compare::TargetUnion;
+use pb::compare::{CompareResult, TargetUnion};
 use pb::request_op::Request;
 
 /// Leases whose ids the calls choose.
@@ -253,6 +253,11 @@ impl Maker {
             3 => compare.target = self.chance.pick(&[5, -1, 99]),
             _ => {}
         }
+        if let Some(lease) = ordered_lease(&mut compare)
+            && is_picked(*lease)
+        {
+            *lease = CHOSEN_LEASES[(*lease - PICKED) as usize % CHOSEN_LEASES.len()];
+        }
         compare
     }
 
@@ -378,6 +383,14 @@ impl Maker {
     }
 }
 
+/// The lease that a comparison wants another to be less or greater than.
+fn ordered_lease(compare: &mut pb::Compare) -> Option<&mut i64> {
+    match (compare.result(), &mut compare.target_union) {
+        (CompareResult::Less | CompareResult::Greater, Some(TargetUnion::Lease(lease))) => Some(lease),
+        _ => None,
+    }
+}
+
 fn branches(txn: &pb::TxnRequest) -> impl Iterator<Item = &Request> {
     txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref())
 }
@@ -423,6 +436,7 @@ fn prefix_end(key: &Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
 
     #[test]
     fn a_sequence_is_the_same_for_the_same_seed_and_another_for_another() {
@@ -453,6 +467,21 @@ mod tests {
         let success = vec![op(Request::RequestTxn(inner)), op(Request::RequestPut(put))];
         let txn = sendable(pb::TxnRequest { success, ..Default::default() });
         assert!(branches(&txn).all(|request| !matches!(request, Request::RequestPut(_))));
+    }
+
+    #[test]
+    fn picked_leases_are_compared_for_equality_and_chosen_ones_for_order_too() {
+        let calls = (0..40).flat_map(|number| sequence(31316, number, Options { calls: 200, modern: false }));
+        let compares = calls.flat_map(|call| if let Call::Txn(txn) = call { txn.compare } else { Vec::new() });
+        let (mut picked, mut chosen) = (BTreeSet::new(), BTreeSet::new());
+        for compare in compares {
+            match compare.target_union {
+                Some(TargetUnion::Lease(lease)) if is_picked(lease) => picked.insert(compare.result()),
+                Some(TargetUnion::Lease(lease)) if CHOSEN_LEASES.contains(&lease) => chosen.insert(compare.result()),
+                _ => continue,
+            };
+        }
+        assert_eq!((picked, chosen.len()), ([CompareResult::Equal, CompareResult::NotEqual].into(), 4));
     }
 
     #[test]

@@ -107,6 +107,11 @@ pub(crate) const NOT_SENT: &[(&str, &str)] = &[
         "cancel-by-compaction",
         "a watcher that compaction ended keeps its id in etcd, and silences progress, until its client cancels it: the cancel is sent at once, as etcd's client does",
     ),
+    (
+        "order-of-picked",
+        "the ids that etcd picks rise within one member and have no order between members; Concur's have none. So a transaction asks \
+         whether a lease is a picked one, not whether it is less or greater",
+    ),
     ("range-stream", "etcd has it from 3.7 on"),
     ("no-such-sort", "etcd 3.4 takes a sort order that does not exist for none, and a target that does not exist ends it"),
     ("negative-start", "etcd 3.4 takes a watch's negative start for a revision long compacted: not sent there"),

@@ -30,6 +30,11 @@ fn near(number: i64, band: i64) -> Option<i64> {
     number.checked_sub(band).filter(|offset| offset.abs() < REACH)
 }
 
+/// Whether a number stands for a lease whose id the server picked.
+pub(crate) fn is_picked(number: i64) -> bool {
+    near(number, PICKED).is_some()
+}
+
 impl Known {
     /// The number to send.
     pub(crate) fn real(&self, number: i64) -> i64 {
