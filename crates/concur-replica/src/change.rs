@@ -229,7 +229,10 @@ impl<M: StateMachine> Replica<M> {
                 silent > absence.saturating_add(turn) || lag > if away { LAG_INSTANCES_MAX } else { SLOW_INSTANCES_MAX }
             })
         };
-        let Some(id) = self.settings.config.others().iter().find(absent) else { return };
+        // A proposal that needs the absent voter's own vote would be decided when it is back, and could leave one voter with the only copy.
+        let is_spare =
+            |id: &ReplicaId| self.settings.configuration.blocked(&self.settings.strategy, self.caught_up().without(*id)).is_none();
+        let Some(id) = self.settings.config.others().iter().filter(absent).find(is_spare) else { return };
         if self.propose_change(Change::Rebuild { id }, None, out).is_ok() {
             out.notes.push(("absent voter given up", None));
         }

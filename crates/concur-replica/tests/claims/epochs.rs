@@ -406,6 +406,26 @@ fn absent_voter_is_demoted_and_promoted_when_back() {
 }
 
 #[test]
+fn absent_voter_keeps_its_vote_where_the_others_are_no_quorum() {
+    for count in [2, 4] {
+        for setup in setups(count).filter(|setup| !setup.strategy.traits.has_leader) {
+            let mut pump = ready(Setup { absence_max: Some(ELECTION * 20), ..setup.clone() });
+            pump.converge();
+            let absent = count / 2..count;
+            absent.clone().for_each(|index| pump.crash(index));
+            pump.run(ELECTION * 40);
+            assert!(!pump.notes.contains("absent voter given up"), "{} of {count}", setup.strategy.traits.name);
+            absent.for_each(|index| pump.start(index));
+            let token = pump.command(0, None, &[1, 1]);
+            pump.ok(token);
+            pump.converge();
+            // Of four, the first that returns makes a quorum, which may demote the other.
+            assert!(count == 4 || configuration(&pump, 0).epoch == Epoch(0), "{}", setup.strategy.traits.name);
+        }
+    }
+}
+
+#[test]
 fn epoch_change_delays_commands_by_a_few_round_trips() {
     for setup in setups(3) {
         for at in 0..3 {
