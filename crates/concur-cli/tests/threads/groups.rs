@@ -8,6 +8,7 @@ use concur_proto::etcdserverpb::{DefragmentRequest, maintenance_client::Maintena
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -247,6 +248,61 @@ fn full_disk_refuses_writes_on_every_thread_until_there_is_room() {
             assert!(store.get(format!("v{n}"), Level::Strong).await.unwrap().value.is_some_and(|kv| kv.value == value), "v{n}");
         }
     });
+}
+
+/// A small file system, for as long as this lives.
+struct Mounted(PathBuf);
+
+impl Mounted {
+    fn at(path: PathBuf) -> Self {
+        assert!(Command::new("mount").args(["-t", "tmpfs", "-o", "size=128m", "tmpfs"]).arg(&path).status().unwrap().success());
+        Self(path)
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+#[test]
+#[ignore = "takes root, to mount a file system; .ci/long runs it"]
+fn full_log_acknowledges_nothing_on_any_thread_until_there_is_room() {
+    runtime().block_on(async {
+        let mut cluster = start("full-log", 1);
+        cluster.put(0, "ready", "").await;
+        cluster.kill(0);
+        let disk = Mounted::at(cluster.data_dir(0));
+        cluster.spawn(0);
+        let mut writers = Writers::start(&cluster, &NAMESPACES, 1);
+        writers.progress(&cluster).await;
+        // The ballast takes whatever the node frees. Deletions go on until the log has no room for their keys.
+        let mut ballast = unnamed_file(&disk.0);
+        let (filler, long) = (hasty(&cluster, "raft"), "k".repeat(256 << 10));
+        let deleter = store_within(&cluster, 0, "raft", Duration::from_secs(3));
+        until!(cluster, {
+            let _ = filler.put(long.clone(), "").await;
+            std::io::copy(&mut std::io::repeat(0), &mut ballast).unwrap_err();
+            deleter.delete(long.clone()).await.is_err() && cluster.said(0).contains("the disk is full")
+        });
+        for namespace in NAMESPACES {
+            hasty(&cluster, namespace).delete("none").await.unwrap_err();
+        }
+        drop(ballast);
+        writers.progress(&cluster).await;
+        cluster.kill(0);
+        writers.tasks.shutdown().await;
+        cluster.spawn(0);
+        writers.assert_held_by(&cluster, 0).await;
+    });
+}
+
+/// A file whose space is free again once it is closed.
+fn unnamed_file(dir: &Path) -> std::fs::File {
+    let file = std::fs::File::create(dir.join("ballast")).unwrap();
+    std::fs::remove_file(dir.join("ballast")).unwrap();
+    file
 }
 
 #[test]
