@@ -2,20 +2,19 @@
 //! cut by a route that leads nowhere, so that a cut has a direction and clients still reach whoever is cut off.
 
 use std::collections::BTreeSet;
-use std::process::Command;
+use std::process::{Command, Output};
 
 pub(crate) struct Net {
-    /// Names must differ between runs at once, and an interface's has at most 15 bytes.
-    run: u32,
+    /// Names the addresses, interfaces and namespaces. Whoever made the bridge of a number has that number until the bridge is gone.
+    number: u8,
     hosts: usize,
     cut: BTreeSet<(usize, usize)>,
 }
 
 impl Net {
     pub(crate) fn new(hosts: usize) -> Self {
-        let net = Self { run: std::process::id(), hosts, cut: BTreeSet::new() };
-        let bridge = net.bridge();
-        net.ip(&["link", "add", &bridge, "type", "bridge"]);
+        let number = (0..=u8::MAX).find(|&number| claim(number)).expect("every network is taken; delete the bridges that killed runs left");
+        let (net, bridge) = (Self { number, hosts, cut: BTreeSet::new() }, bridge(number));
         net.ip(&["addr", "add", &format!("{}/24", net.address(253)), "dev", &bridge]);
         net.ip(&["link", "set", &bridge, "up"]);
         for host in 0..hosts {
@@ -32,7 +31,7 @@ impl Net {
 
     /// Of the range that is kept for tests of networks (RFC 2544).
     pub(crate) fn address(&self, host: usize) -> String {
-        format!("198.18.{}.{}", self.run % 256, host + 1)
+        format!("198.18.{}.{}", self.number, host + 1)
     }
 
     /// A program, to be run on a host; its process is the program's own.
@@ -61,21 +60,17 @@ impl Net {
         }
     }
 
-    fn bridge(&self) -> String {
-        format!("cb{}", self.run)
-    }
-
     /// The bridge's end of a host's line.
     fn outer(&self, host: usize) -> String {
-        format!("cv{}-{host}", self.run)
+        format!("cv{}-{host}", self.number)
     }
 
     fn space(&self, host: usize) -> String {
-        format!("concur-{}-{host}", self.run)
+        format!("concur-{}-{host}", self.number)
     }
 
     fn ip(&self, arguments: &[&str]) {
-        let output = Command::new("ip").args(arguments).output().expect("iproute2 is installed");
+        let output = ip(arguments);
         assert!(output.status.success(), "ip {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr));
     }
 }
@@ -87,6 +82,29 @@ impl Drop for Net {
             let _ = Command::new("ip").args(["link", "del", &self.outer(host)]).output();
             let _ = Command::new("ip").args(["netns", "del", &self.space(host)]).output();
         }
-        let _ = Command::new("ip").args(["link", "del", &self.bridge()]).output();
+        let _ = Command::new("ip").args(["link", "del", &bridge(self.number)]).output();
     }
+}
+
+/// Makes the bridge of a number; false if another run has it.
+fn claim(number: u8) -> bool {
+    let output = ip(&["link", "add", &bridge(number), "type", "bridge"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() || said.contains("File exists"), "ip link add: {said}");
+    output.status.success()
+}
+
+fn bridge(number: u8) -> String {
+    format!("concur{number}")
+}
+
+fn ip(arguments: &[&str]) -> Output {
+    Command::new("ip").env("LC_ALL", "C").args(arguments).output().expect("iproute2 is installed")
+}
+
+#[test]
+#[ignore = "takes root and network namespaces; .ci/run runs it"]
+fn networks_at_once_share_no_address() {
+    let nets: Vec<Net> = std::thread::scope(|scope| [(); 3].map(|()| scope.spawn(|| Net::new(1))).map(|made| made.join().unwrap())).into();
+    assert_eq!(nets.iter().map(|net| net.address(0)).collect::<BTreeSet<_>>().len(), nets.len());
 }
