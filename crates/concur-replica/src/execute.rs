@@ -91,9 +91,11 @@ impl<M: StateMachine> Replica<M> {
         let mut waiting = flight.map(|flight| flight.waiting).unwrap_or_default().into_iter();
         let stamp = self.stamp(Level::Strong);
         let (mut decoded, mut items) = (item::decode(&batch.commands), std::mem::take(&mut self.items));
+        let mut commands = 0;
         loop {
             let sound = decoded.by_ref().take(ITEMS_AHEAD).try_for_each(|item| item.map(|item| items.push(item)));
             let is_last = items.len() < ITEMS_AHEAD;
+            commands += items.len();
             if items.len() > 1 {
                 self.machine.preload_commands(&mut items.iter().filter_map(Item::command));
             }
@@ -108,6 +110,9 @@ impl<M: StateMachine> Replica<M> {
             }
         }
         self.items = items;
+        if let Some(commands_min) = self.settings.round_commands_min {
+            self.round.applied(batch.id, commands, commands_min, self.settings.batch_spacing.saturating_mul(2), self.now);
+        }
         // The remaining clients waited for commands that could not be decoded.
         out.replies.extend(waiting.flatten().map(|(token, _)| (token, Err(Refused::Unknown))));
     }

@@ -12,6 +12,7 @@ use crate::state::pace::Pace;
 use crate::state::peers::{Lately, Peer};
 use crate::state::pending::Pending;
 use crate::state::reads::Reads;
+use crate::state::round::Round;
 use crate::state::spacing::Spacing;
 use crate::state::transfers::Transfers;
 use crate::state::window::Window;
@@ -106,6 +107,7 @@ impl<M: StateMachine> Replica<M> {
             messages: 0,
             pending: Pending::default(),
             flights: Flights::default(),
+            round: Round::default(),
             spacing: Spacing::default(),
             reads: Reads::new(),
             unanswered: Unanswered::default(),

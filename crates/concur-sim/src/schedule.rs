@@ -261,6 +261,12 @@ impl Schedule {
         Rng::new(self.seed ^ 0xac4f_1257).chance(500_000)
     }
 
+    /// [`concur_replica::Settings::round_commands_min`]. Drawn separately, too.
+    pub(crate) fn round_commands_min(&self) -> Option<usize> {
+        let mut rng = Rng::new(self.seed ^ 0x0e0a_d5ee);
+        rng.chance(500_000).then(|| 1 + rng.below(3) as usize)
+    }
+
     /// The level of a client's weak reads. Drawn separately, too.
     pub fn freshness(&self, client: usize) -> Freshness {
         let mut rng = Rng::new(self.seed ^ 0x1e7e_1000 ^ (client as u64) << 32);

@@ -13,6 +13,8 @@ pub(crate) mod pace;
 pub(crate) mod peers;
 pub(crate) mod pending;
 pub(crate) mod reads;
+pub(crate) mod round;
+pub(crate) mod shortest;
 pub(crate) mod spacing;
 pub(crate) mod transfers;
 pub(crate) mod window;

@@ -1,20 +1,17 @@
 //! How far away decisions are, and so when the next batch may be proposed beside those under way.
 
+use super::shortest::Shortest;
 use concur_core::{Epoch, ReplicaId, Time};
 use std::time::Duration;
 
-/// For this long the shortest time that a batch took is remembered at least, and at most for twice as long.
-const WINDOW: Duration = Duration::from_secs(30);
-
 /// When the last batch was proposed, and how long batches take.
 ///
-/// The shortest time counts. Longer ones say how busy the members or their disks are, and more batches would not help against that.
+/// The shortest time counts: more batches would not help against busy members or disks.
 #[derive(Debug, Default)]
 pub(crate) struct Spacing {
     proposed_at: Time,
-    /// The shortest time from proposing a batch to applying it, in this window and in the one before.
-    least: [Option<Duration>; 2],
-    window_since: Time,
+    /// From proposing a batch to applying it.
+    shortest: Shortest,
     /// The epoch and the leader for which that holds.
     decided_by: (Epoch, Option<ReplicaId>),
 }
@@ -27,23 +24,21 @@ impl Spacing {
 
     /// A batch is applied, so long after it was proposed.
     pub(crate) fn took(&mut self, time: Duration, now: Time) {
-        if now.since(self.window_since) >= WINDOW {
-            (self.least, self.window_since) = ([None, self.least[0]], now);
-        }
-        self.least[0] = Some(self.least[0].map_or(time, |least| least.min(time)));
+        self.shortest.took(time, now);
     }
 
     /// Forgets the times when others decide.
     pub(crate) fn decided_by(&mut self, epoch: Epoch, leader: Option<ReplicaId>) {
         if self.decided_by != (epoch, leader) {
-            (self.decided_by, self.least) = ((epoch, leader), [None; 2]);
+            self.decided_by = (epoch, leader);
+            self.shortest.forget();
         }
     }
 
     /// When the next batch may be proposed while others are undecided, at most `most` of them. `None` where decisions come so soon that the
     /// next batch waits for one.
     pub(crate) fn next_at(&self, apart: Duration, most: usize) -> Option<Time> {
-        let distance = self.least.into_iter().flatten().min().unwrap_or_default();
+        let distance = self.shortest.get();
         // A few batches that may cover a long way are spread evenly over it.
         let share = distance / u32::try_from(most).unwrap_or(u32::MAX).max(1);
         // Without spacing nothing waits.
@@ -54,6 +49,7 @@ impl Spacing {
 
 #[cfg(test)]
 mod tests {
+    use super::super::shortest::WINDOW;
     use super::*;
 
     #[test]

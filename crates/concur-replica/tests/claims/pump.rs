@@ -38,6 +38,7 @@ pub(crate) struct Setup {
     /// Something in the state machine expires.
     pub(crate) keeps_time: bool,
     pub(crate) votes_first: bool,
+    pub(crate) round_commands_min: Option<usize>,
     pub(crate) seed: u64,
 }
 
@@ -61,6 +62,7 @@ impl Setup {
             reports_everything: false,
             keeps_time: false,
             votes_first: false,
+            round_commands_min: None,
             seed: 1,
         }
     }
@@ -101,6 +103,8 @@ pub(crate) struct Pump {
     /// How many of a million messages are lost, and how many are duplicated.
     pub(crate) loss: u32,
     pub(crate) repeats: u32,
+    /// No message overtakes another on its link, as on a connection.
+    pub(crate) keeps_order: bool,
     pub(crate) answers: BTreeMap<Token, Result<Reply, Refused>>,
     tokens: u64,
     pub(crate) notes: BTreeSet<&'static str>,
@@ -140,6 +144,7 @@ impl Pump {
             cut: BTreeSet::new(),
             loss: 0,
             repeats: 0,
+            keeps_order: false,
             answers: BTreeMap::new(),
             tokens: 0,
             notes: BTreeSet::new(),
@@ -179,6 +184,7 @@ impl Pump {
         // Some replicas gather small changes, as those of a node do.
         settings.bulk_bytes_min = if index % 2 == 1 { 256 } else { 0 };
         settings.votes_first = self.setup.votes_first;
+        settings.round_commands_min = self.setup.round_commands_min;
         settings.session_ttl = self.setup.session_ttl;
         settings.absence_max = self.setup.absence_max;
         settings.close_instances_max = self.setup.close_instances_max;
@@ -407,7 +413,9 @@ impl Pump {
                     let delay = Duration::from_micros(self.rng.between(500, if self.loss > 0 { 20_000 } else { 1_500 }));
                     self.sent += 1;
                     let packet = (ReplicaId(index as u8), outgoing.to, outgoing.bytes.clone());
-                    self.packets.insert((self.now + delay, self.sent), packet);
+                    let before = self.packets.iter().filter(|(_, (from, to, _))| self.keeps_order && (*from, *to) == (packet.0, packet.1));
+                    let due = before.fold(self.now + delay, |due, ((earlier, _), _)| due.max(*earlier));
+                    self.packets.insert((due, self.sent), packet);
                 }
             }
         }
