@@ -26,8 +26,9 @@ use concur_core::{ELAPSED_MS_MAX, ReplicaId, StateMachine, Time};
 use concur_execution::Since;
 use std::time::Duration;
 
-/// The interval between two ticks in an idle group. It is shorter than the most that one tick may count, so no time is lost.
-const TICK_EVERY: Duration = Duration::from_millis(350);
+/// The interval between two ticks in an idle group. It is shorter than the most that one tick may count, so a late tick loses no time.
+/// It divides a second and the allowance, so a lease's deadline falls on a tick and not just after one.
+const TICK_EVERY: Duration = Duration::from_millis(250);
 /// If a proposer's own tick is applied within this time, its next tick counts from when it proposed that one.
 const TOLD_LATE_MAX: Duration = Duration::from_millis(100);
 

@@ -15,6 +15,7 @@ mod behind;
 mod clock;
 mod deliver;
 mod exchange;
+mod expiry;
 mod group;
 mod host;
 mod kv;

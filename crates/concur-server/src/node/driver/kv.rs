@@ -6,6 +6,7 @@
 //! Until all members support agreed time, leases use wall clocks. No client can renew a lease while there is no leader, so a new leader
 //! then first proposes to stop the leases' clock for the length of that gap.
 
+use super::expiry::{Expiry, LEASES_MAX};
 use super::group::{GroupTasks, LocalReplica};
 use crate::handle::store::{WatchRequests, takes_space};
 use crate::handle::{GroupStatus, Pulse};
@@ -21,10 +22,6 @@ use std::time::Instant;
 
 /// Requests of watches taken at once.
 const WATCHES_MAX: usize = 4096;
-/// Leases that one command ends.
-const LEASES_MAX: usize = 1024;
-/// How long the leader waits before it proposes an expiry again.
-const EXPIRE_AGAIN_MS: u64 = 500;
 /// How long the leader waits before it proposes the quota again.
 const QUOTA_AGAIN_MS: u64 = 5000;
 
@@ -59,7 +56,7 @@ pub(crate) struct StoreTasks {
     led_wall_ms: u64,
     /// Whether this node led when it was last looked at.
     leads: bool,
-    expire_at_ms: u64,
+    expiry: Expiry,
 }
 
 impl StoreTasks {
@@ -77,7 +74,7 @@ impl StoreTasks {
             quota_at_ms: 0,
             led_wall_ms,
             leads: false,
-            expire_at_ms: 0,
+            expiry: Expiry::default(),
         }
     }
 
@@ -91,17 +88,16 @@ impl StoreTasks {
                 local.propose(Command::LeaseGrace { by_ms }.by_node().to_bytes());
             }
             // That command may extend leases that are due now: check again once it is applied.
-            self.expire_at_ms = now_ms + EXPIRE_AGAIN_MS;
+            self.expiry.pause(now_ms);
         }
         self.leads = leads;
         if local.facts.leader.is_some() {
             self.led_wall_ms = wall_ms;
         }
-        if leads && now_ms >= self.expire_at_ms {
+        if leads {
             let leases = local.replica.machine().expired(wall_ms, LEASES_MAX);
-            if !leases.is_empty() {
+            if self.expiry.proposes(&leases, now_ms) {
                 local.propose(Command::LeaseExpire { leases }.by_node().to_bytes());
-                self.expire_at_ms = now_ms + EXPIRE_AGAIN_MS;
             }
         }
     }
