@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How many times the delay of a decision a member has for its next batch.
-const PATIENCE: u32 = 3;
+const WAIT_FACTOR: u32 = 3;
 /// A member that was late so often in a row is not waited for.
 const LATE_MAX: u8 = 3;
 
@@ -90,7 +90,7 @@ impl Round {
         let took = now.since(proposed_at);
         self.shortest.took(took, now);
         let delay = took.max(std::mem::replace(&mut forwarder.took, took)).saturating_sub(self.shortest.get());
-        forwarder.due = now + wait_max.min(delay.saturating_mul(PATIENCE));
+        forwarder.due = now + wait_max.min(delay.saturating_mul(WAIT_FACTOR));
         let is_busy = commands + std::mem::replace(&mut forwarder.commands, commands) >= commands_min;
         // A wait never gets longer: neither for a batch that has come, nor by a later `due`.
         if is_busy && forwarder.credit > 0 && self.batches.is_empty() {
