@@ -42,6 +42,15 @@ fn flipped_byte_is_never_one_of_a_frames_padding() {
     assert_eq!(outcome.met.contains("byte flipped"), outcome.met.contains("damage refused at restart"));
 }
 
+/// In this run a disk is due to be copied while its engine still holds an epoch in which the node is a quorum by itself.
+#[test]
+fn old_copy_never_starts_as_a_quorum_by_itself() {
+    let faults = Fault::parse("old-copy,recent-copy,slow-engine,switch,change").expect("they are faults");
+    let options = Options { replicas: Some(3), faults, ..Options::new(concur_decision::find("mencius").expect("registered")) };
+    let outcome = run(&Schedule::draw(&options, 70));
+    assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
+}
+
 #[test]
 fn protocol_without_quorums_is_caught_and_shrunk() {
     let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<Hasty>()) };

@@ -8,7 +8,8 @@
 //! that minority and the disk's next incarnation are a majority, and the members that know the decisions are cut off.
 //!
 //! An old copy is put back as soon as every voter can detect it, by the rule of [`DiskSeen`](concur_peers::DiskSeen) and by what it heard:
-//! the voters refuse it, as the server's streams do, and the operator empties the disk.
+//! the voters refuse it, as the server's streams do, and the operator empties the disk. No copy is put back that would be a quorum by itself:
+//! nothing can protect against that.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::{Episode, Fault, apart, is_aimed};
@@ -17,8 +18,9 @@ use crate::world::events::Thing;
 use crate::world::group::Group;
 use crate::world::local::Running;
 use crate::world::node::{Copied, Life};
-use concur_core::{Health, ReplicaId, ReplicaSet, Rng};
+use concur_core::{Epoch, Health, ReplicaId, ReplicaSet, Rng};
 use concur_peers::{Change, Configuration, DiskStart, Role};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 impl World<'_> {
@@ -173,7 +175,9 @@ impl World<'_> {
         let life = self.nodes[node].life;
         match &self.nodes[node].copy {
             None => self.copy(node),
-            Some(copy) if copy.life.incarnation != life.incarnation => self.nodes[node].copy = None,
+            Some(copy) if copy.life.incarnation != life.incarnation || self.needs_nobody(node, &copy.epochs) => {
+                self.nodes[node].copy = None
+            }
             Some(copy) if life.run < copy.life.run + starts => self.start_again(node),
             Some(copy) => {
                 let Life { incarnation, run } = copy.life;
@@ -189,12 +193,13 @@ impl World<'_> {
     }
 
     fn copy(&mut self, index: usize) {
-        // A node that is a quorum by itself would keep deciding or reading although its peers refuse it.
-        let alone = |(group, running): (usize, &Running)| {
-            let id = self.nodes[index].locals[group].id.unwrap_or_default();
-            self.groups[group].roster.is_part_quorum(&running.replica.status().configuration, ReplicaSet::one(id))
+        // A start from the copy begins in the epoch that the engine holds, and the log may lead one epoch beyond the running replica's.
+        let node = &self.nodes[index];
+        let reach = |(group, running): (usize, &Running)| {
+            (group, node.locals[group].entered..=Epoch(running.replica.settings().config.epoch.0 + 1))
         };
-        if self.nodes[index].process.as_ref().is_none_or(|process| process.running().any(alone)) {
+        let epochs: Vec<_> = node.process.iter().flat_map(|process| process.running().map(reach)).collect();
+        if self.needs_nobody(index, &epochs) {
             return;
         }
         let node = &mut self.nodes[index];
@@ -208,9 +213,29 @@ impl World<'_> {
             met: node.met.clone(),
             life: node.life,
             log_end,
+            epochs,
         };
         node.copy = Some(Box::new(copied));
         self.note_world(index, || "is copied".to_owned());
+    }
+
+    /// Checks what this fault promises: an old copy never votes in an epoch in which it is a quorum by itself.
+    pub(crate) fn check_old_copy(&self, group: usize, index: usize) -> Result<(), Violation> {
+        let node = &self.nodes[index];
+        let Some(running) = node.running(group).filter(|running| node.shunned && running.replica.role() == "voter") else { return Ok(()) };
+        let epoch = running.replica.settings().config.epoch;
+        if self.needs_nobody(index, &[(group, epoch..=epoch)]) {
+            return Err(Violation::new("old copy", format!("r{index} runs from an old copy in epoch {}, where it needs nobody", epoch.0)));
+        }
+        Ok(())
+    }
+
+    /// Whether a node is a quorum by itself in one of these epochs of its groups. It would decide or read there before a peer refuses it.
+    fn needs_nobody(&self, index: usize, epochs: &[(usize, RangeInclusive<Epoch>)]) -> bool {
+        epochs.iter().any(|(group, epochs)| {
+            let (roster, me) = (&self.groups[*group].roster, ReplicaSet::one(self.nodes[index].locals[*group].id.unwrap_or_default()));
+            roster.latest_first().any(|configuration| epochs.contains(&configuration.epoch) && roster.is_part_quorum(configuration, me))
+        })
     }
 
     fn start_again(&mut self, node: usize) {
@@ -237,7 +262,7 @@ impl World<'_> {
         self.kill(index, up_again);
         let node = &mut self.nodes[index];
         let Some(copied) = node.copy.take() else { return };
-        let Copied { mut disk, images, met, life, log_end: _ } = *copied;
+        let Copied { mut disk, images, met, life, .. } = *copied;
         // It is put back where there is room.
         disk.set_capacity_bytes(u64::MAX);
         (node.disk, node.met, node.life) = (Some(disk), met, life);

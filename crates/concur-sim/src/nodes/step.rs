@@ -132,6 +132,7 @@ impl World<'_> {
         }
         let alone = out.notes.iter().any(|(name, _)| *name == "read without a quorum");
         ledger.serves_alone(me, alone, self.now, self.schedule.tuning.election)?;
+        self.check_old_copy(group, index)?;
         let voted_by = self.voted_by(group, index, out);
         for &(name, _) in &out.notes {
             self.note_passed(voted_by, name);

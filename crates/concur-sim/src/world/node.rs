@@ -3,10 +3,11 @@
 use crate::fault::Fault;
 use crate::world::clock::Clock;
 use crate::world::local::{Image, Job, Local, Running};
-use concur_core::{Frontier, Time};
+use concur_core::{Epoch, Frontier, Time};
 use concur_peers::{DiskSeen, DiskStart};
 use concur_store::log::{Log, MemDisk};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 
 /// A group that logs less than another gets a checkpoint once the log has grown by this many checkpoint intervals.
 pub(crate) const QUIET_CHECKPOINTS: u64 = 4;
@@ -87,6 +88,8 @@ pub(crate) struct Copied {
     pub(crate) life: Life,
     /// Where a log that is opened on it ends.
     pub(crate) log_end: u64,
+    /// The epochs of each group in which a start from it may run.
+    pub(crate) epochs: Vec<(usize, RangeInclusive<Epoch>)>,
 }
 
 /// Where a power loss is aimed at.
