@@ -364,6 +364,42 @@ fn old_copy_of_a_disk_takes_no_part() {
 }
 
 #[test]
+fn old_copy_that_is_a_quorum_by_itself_refuses_clients() {
+    let mut world = World::new("heavy-copy", "raft", 3);
+    let all = [0, 1, 2];
+    all.iter().for_each(|&i| world.spawn(i, &all, &[]));
+    world.write(0, "k", 5);
+    world.until("the third member outweighs the others", || {
+        let output = concur(&["member", "weigh", "n3", "3", "--endpoints", &world.clients(&all)]);
+        (output.status.success() || String::from_utf8_lossy(&output.stderr).contains("nothing would change")).then_some(())
+    });
+    world.write(2, "k", 5);
+    world.kill(2);
+    let copied = world.scratch.0.join("copied");
+    copy(&world.data(2), &copied);
+    world.spawn(2, &all, &[]);
+    world.write(2, "forgotten", 5);
+    [0, 1].iter().for_each(|&i| world.has(i, "forgotten", 5));
+    world.kill(2);
+    put_back(&copied, &world.data(2));
+    std::fs::remove_file(world.log(2)).unwrap();
+    world.spawn(2, &all, &[]);
+    world.until("the copy knows what it is", || {
+        let status = concur(&["status", "--endpoints", &world.clients(&[2]), "-o", "json"]);
+        String::from_utf8_lossy(&status.stdout).contains("an old copy").then_some(())
+    });
+    world.has(2, "k", 5);
+
+    let mut speaker = world.speaker(2);
+    let put = world.runtime.block_on(speaker.put(PutRequest { key: "again".into(), ..PutRequest::default() })).map(drop);
+    let get = world.runtime.block_on(speaker.range(RangeRequest { key: "forgotten/000000".into(), ..RangeRequest::default() })).map(drop);
+    for answer in [put, get] {
+        let refusal = answer.unwrap_err();
+        assert_eq!((refusal.code(), refusal.message()), (tonic::Code::Unavailable, "etcdserver: server stopped"));
+    }
+}
+
+#[test]
 fn mistyped_data_directory_of_a_voter_is_an_alarm_and_told_once() {
     let mut world = World::new("mistyped", concur::registry()[0].traits.name, 3);
     let all = [0, 1, 2];

@@ -128,13 +128,15 @@ impl Peers {
         self.links.flush()
     }
 
-    /// Ends all links once a peer has said that this node's disk is an old copy.
-    pub(crate) fn heed_refusal(&mut self) {
-        if !self.silenced && lock(&self.standing).is_silenced() {
+    /// Ends all links once a peer has said that this node's disk is an old copy. Returns true the first time that it does.
+    pub(crate) fn heed_refusal(&mut self) -> bool {
+        let is_new = !self.silenced && lock(&self.standing).is_silenced();
+        if is_new {
             self.silenced = true;
             self.links.close();
             self.connected.clear();
         }
+        is_new
     }
 
     /// Appends the received messages to `into`, without blocking.

@@ -25,6 +25,7 @@ impl<M: StateMachine> Driver<M> {
                 }
                 Notice::Met(node, met) => self.met(node, &met),
                 Notice::Fullness(fullness) => self.show(&fullness),
+                Notice::OldCopy => self.groups.iter_mut().for_each(|group| group.local.old_copy = true),
                 Notice::Leave => self.leave(),
                 Notice::Close => self.closing = true,
                 Notice::End => self.ended = true,

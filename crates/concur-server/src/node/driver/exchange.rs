@@ -77,6 +77,8 @@ pub(super) enum Notice {
     Met(u64, Box<Met>),
     /// What the node refuses changed.
     Fullness(Fullness),
+    /// A peer recognised this node's disk as an old copy.
+    OldCopy,
     /// The node stops: hand over what only it can do.
     Leave,
     /// End the clients' streams.

@@ -167,6 +167,8 @@ pub(crate) struct LocalReplica<M> {
     /// Whether commands that take space are refused.
     pub(crate) full: bool,
     pub(crate) stopping: bool,
+    /// The disk is an old copy. A replica that is a quorum by itself would go on deciding, so only reads that promise nothing reach it.
+    pub(crate) old_copy: bool,
     /// Requests that the driver must pass to the engine.
     pub(crate) wanted: Vec<Wanted>,
     waiters: Waiters<M>,
@@ -233,8 +235,22 @@ impl<M: StateMachine> LocalReplica<M> {
 
     /// Asks the replica on behalf of `waiter`.
     pub(crate) fn request(&mut self, waiter: Waiter<M>, request: Request) {
+        if self.old_copy && !matches!(request, Request::Read { consistency: Consistency::Eventual, .. }) {
+            return self.answer(waiter, Err(Refused::Stopping));
+        }
         let token = self.waiters.keep(waiter);
         self.offer(Event::Request { token, request });
+    }
+
+    fn answer(&mut self, waiter: Waiter<M>, answer: Answer) {
+        self.facts.failed += u64::from(answer.is_err());
+        match waiter {
+            Waiter::Nobody => {}
+            Waiter::Reply(reply) => drop(reply.send(answer)),
+            Waiter::Token(waiter) => waiter.answer(answer, self.position()),
+            Waiter::Kept(reply) => self.wanted.push(Wanted::Kept(reply, answer.is_ok())),
+            Waiter::Look(run) => run(answer.map(|reply| (self.replica.machine(), reply.stamp))),
+        }
     }
 
     /// Proposes a command that nobody waits for.
@@ -357,6 +373,7 @@ impl<M: StateMachine> Group<M> {
             now: Instant::now(),
             full: false,
             stopping: false,
+            old_copy: false,
             wanted: Vec::new(),
             waiters: Waiters { slots: Vec::new(), free: Vec::new() },
             offered: true,
@@ -531,14 +548,8 @@ impl<M: StateMachine> Group<M> {
     pub(crate) fn answer(&mut self) {
         let mut replies = std::mem::take(&mut self.out.replies);
         for (token, answer) in replies.drain(..) {
-            let Some(waiter) = self.local.waiters.take(token) else { continue };
-            self.local.facts.failed += u64::from(answer.is_err());
-            match waiter {
-                Waiter::Nobody => {}
-                Waiter::Reply(reply) => drop(reply.send(answer)),
-                Waiter::Token(waiter) => waiter.answer(answer, self.local.position()),
-                Waiter::Kept(reply) => self.local.wanted.push(Wanted::Kept(reply, answer.is_ok())),
-                Waiter::Look(run) => run(answer.map(|reply| (self.local.replica.machine(), reply.stamp))),
+            if let Some(waiter) = self.local.waiters.take(token) {
+                self.local.answer(waiter, answer);
             }
         }
         self.out.replies = replies;

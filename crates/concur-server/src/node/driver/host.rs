@@ -141,7 +141,9 @@ impl Host {
 
     fn poll_peers(&mut self, cx: &mut Context<'_>) -> bool {
         let mut events = std::mem::take(&mut self.from_peers);
-        self.parts.peers.heed_refusal();
+        if self.parts.peers.heed_refusal() {
+            self.notify_all(Notice::OldCopy);
+        }
         let any = self.parts.threads.iter().all(|thread| thread.has_room(cx)) && self.parts.peers.poll(cx, &mut events);
         if self.connected != *self.parts.peers.connected() {
             self.connected.clone_from(self.parts.peers.connected());
