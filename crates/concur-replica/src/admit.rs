@@ -174,7 +174,7 @@ impl<M: StateMachine> Replica<M> {
         match value.id().filter(|id| id.origin == from && sound(&value)) {
             None => out.notes.push(("malformed envelope dropped", None)),
             Some(id) if self.executed.contains(id) => out.notes.push(("duplicate batch skipped", None)),
-            Some(_) if self.settings.round_commands_min.is_some() => self.round.join(from, value, self.now),
+            Some(_) if self.settings.bundle_commands_min.is_some() => self.bundle.join(from, value, self.now),
             Some(_) => self.inputs.push_back(AnyInput::Submit(value)),
         }
     }

@@ -53,7 +53,7 @@ pub struct Settings {
     pub batch_spacing: Duration,
     /// How many commands two batches of another member must have for a busy leader to wait for the next, so that it shares a sync with its
     /// own. It waits for at most twice [`Settings::batch_spacing`]. `None`: it never waits.
-    pub round_commands_min: Option<usize>,
+    pub bundle_commands_min: Option<usize>,
     /// How many commands one batch may hold.
     pub batch_commands_max: usize,
     /// How many bytes of commands one batch may hold. A larger command gets a batch of its own.
@@ -119,7 +119,7 @@ impl Settings {
             boot,
             batches_in_flight_max: BATCHES_IN_FLIGHT_MAX,
             batch_spacing: Duration::from_millis(5),
-            round_commands_min: None,
+            bundle_commands_min: None,
             batch_commands_max: 4096,
             batch_bytes_max: 1 << 20,
             pending_commands_max: PENDING_COMMANDS_MAX,

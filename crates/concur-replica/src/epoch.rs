@@ -34,9 +34,9 @@
 
 use crate::api::{Output, Refused, Reply};
 use crate::replica::Replica;
+use crate::state::bundle::Bundle;
 use crate::state::life::{EpochChange, Life};
 use crate::state::peers::{Lately, Peer};
-use crate::state::round::Round;
 use bytes::Bytes;
 use concur_core::{AnyBoot, AnyInput, Frontier, Health, Mark, ReplicaId, ReplicaSet, Rng, Seal, Start, StateMachine, Wire};
 use concur_execution::{Level, Sequencer};
@@ -106,7 +106,7 @@ impl<M: StateMachine> Replica<M> {
         self.effects.clear();
         self.wanted.clear();
         self.inputs.clear();
-        self.round = Round::default();
+        self.bundle = Bundle::default();
         self.transfers.enter();
         self.life.leave_epoch(mark, fresh, self.now);
     }

@@ -110,8 +110,8 @@ impl<M: StateMachine> Replica<M> {
             }
         }
         self.items = items;
-        if let Some(commands_min) = self.settings.round_commands_min {
-            self.round.applied(batch.id, commands, commands_min, self.settings.batch_spacing.saturating_mul(2), self.now);
+        if let Some(commands_min) = self.settings.bundle_commands_min {
+            self.bundle.applied(batch.id, commands, commands_min, self.settings.batch_spacing.saturating_mul(2), self.now);
         }
         // The remaining clients waited for commands that could not be decoded.
         out.replies.extend(waiting.flatten().map(|(token, _)| (token, Err(Refused::Unknown))));

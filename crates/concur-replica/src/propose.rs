@@ -4,7 +4,7 @@
 //! While a batch is undecided, what comes meanwhile gathers for the next one. Where decisions come from far away, the next one does not wait
 //! for them: as many batches are under way as the distance takes ([`Spacing`](crate::state::spacing::Spacing)), and [`crate::order`] keeps
 //! them in order. Among neighbours one batch is under way at a time: smaller ones would cost more and gain nothing. A busy leader
-//! proposes its own batch together with those that are about to be forwarded ([`Round`](crate::state::round::Round)).
+//! proposes its own batch together with those that are about to be forwarded ([`Bundle`](crate::state::bundle::Bundle)).
 //!
 //! When a batch is submitted again:
 //!
@@ -35,10 +35,10 @@ impl<M: StateMachine> Replica<M> {
         if self.life.changes_epoch() {
             return; // Nobody proposes during an epoch change.
         }
-        if self.round.give_up(self.now) {
-            out.notes.push(("round waited in vain", None));
+        if self.bundle.give_up(self.now) {
+            out.notes.push(("bundle waited in vain", None));
         }
-        self.inputs.extend(self.round.begin(self.now).into_iter().map(AnyInput::Submit));
+        self.inputs.extend(self.bundle.begin(self.now).into_iter().map(AnyInput::Submit));
         while self.batch_at().is_some_and(|at| at <= self.now) {
             self.batch(out);
         }
@@ -55,7 +55,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let under_way = self.flights.len();
         if under_way == 0 {
-            return Some(self.round.waits_until().unwrap_or(self.now));
+            return Some(self.bundle.waits_until().unwrap_or(self.now));
         }
         let Settings { batches_in_flight_max, config, configuration, .. } = &self.settings;
         let most = batches_in_flight_max.min(&config.window_max);

@@ -2,6 +2,7 @@
 
 use crate::api::{Event, Output, Refused, Settings};
 use crate::item::Item;
+use crate::state::bundle::Bundle;
 use crate::state::early::Early;
 use crate::state::flights::{Flights, Unanswered};
 use crate::state::following::Following;
@@ -14,7 +15,6 @@ use crate::state::pace::Pace;
 use crate::state::peers::{Lately, Peer};
 use crate::state::pending::Pending;
 use crate::state::reads::Reads;
-use crate::state::round::Round;
 use crate::state::spacing::Spacing;
 use crate::state::transfers::Transfers;
 use crate::state::window::Window;
@@ -48,7 +48,7 @@ pub struct Replica<M> {
     pub(crate) pending: Pending,
     pub(crate) flights: Flights,
     pub(crate) spacing: Spacing,
-    pub(crate) round: Round,
+    pub(crate) bundle: Bundle,
     pub(crate) reads: Reads,
     pub(crate) unanswered: Unanswered,
     /// Inputs that the protocol has not taken yet.
@@ -188,7 +188,7 @@ impl<M: StateMachine> Replica<M> {
         let mut at = self.housekeeping_at + self.settings.config.heartbeat / 2;
         let protocol = self.life.vote().and_then(|protocol| protocol.wake_at());
         // Nothing is proposed during an epoch change.
-        let proposals = [self.flights.wake_at(), self.batch_at(), self.round.wake_at()];
+        let proposals = [self.flights.wake_at(), self.batch_at(), self.bundle.wake_at()];
         let flights = proposals.into_iter().flatten().min().filter(|_| !self.life.changes_epoch());
         let others = [protocol, flights, self.reads.wake_at(), self.unanswered.again_at(), self.transfers.wake_at(), self.follow_at()];
         for other in others.into_iter().chain([self.tick_at()]).flatten() {

@@ -1,5 +1,6 @@
 //! Start: a replica begins empty, or recovers from its log and engine.
 
+use crate::state::bundle::Bundle;
 use crate::state::early::Early;
 use crate::state::flights::{Flights, Unanswered};
 use crate::state::following::Following;
@@ -12,7 +13,6 @@ use crate::state::pace::Pace;
 use crate::state::peers::{Lately, Peer};
 use crate::state::pending::Pending;
 use crate::state::reads::Reads;
-use crate::state::round::Round;
 use crate::state::spacing::Spacing;
 use crate::state::transfers::Transfers;
 use crate::state::window::Window;
@@ -107,7 +107,7 @@ impl<M: StateMachine> Replica<M> {
             messages: 0,
             pending: Pending::default(),
             flights: Flights::default(),
-            round: Round::default(),
+            bundle: Bundle::default(),
             spacing: Spacing::default(),
             reads: Reads::new(),
             unanswered: Unanswered::default(),

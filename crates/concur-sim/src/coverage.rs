@@ -28,7 +28,7 @@ pub(crate) const SIZES_CHOSEN: &str = "sizes of quorums chosen";
 const LEAD_HANDED_OVER: &str = "lead handed over";
 
 /// A leader waited for a member's next batch until the time was up.
-const ROUND_WAITED: &str = "round waited in vain";
+const BUNDLE_WAITED: &str = "bundle waited in vain";
 
 /// What every strategy passes through in a sweep with all faults: the replica's own transitions, and the world's.
 const EVERYWHERE: &[(&str, Option<Fault>)] = &[
@@ -85,7 +85,7 @@ const EVERYWHERE: &[(&str, Option<Fault>)] = &[
     ("another made to lead", Some(Fault::Change)),
     ("member moved", Some(Fault::Change)),
     (LEAD_HANDED_OVER, None),
-    (ROUND_WAITED, None),
+    (BUNDLE_WAITED, None),
     ("an even number of voters", Some(Fault::Change)),
     ("seven voters", Some(Fault::Change)),
     ("a single voter is left", Some(Fault::Change)),
@@ -142,7 +142,7 @@ impl Coverage {
         let mine = |name: &str, fault: Option<Fault>| {
             let may_be = match name {
                 SIZES_CHOSEN => takes_sizes(strategy),
-                LEAD_HANDED_OVER | ROUND_WAITED => strategy.traits.has_leader,
+                LEAD_HANDED_OVER | BUNDLE_WAITED => strategy.traits.has_leader,
                 _ => true,
             };
             may_be && fault.is_none_or(|fault| faults.contains(&fault)) && !strategy.traits.transitions.contains(&name)

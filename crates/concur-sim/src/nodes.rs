@@ -244,7 +244,7 @@ impl World<'_> {
         settings.lead = tuning.lead.iter().map(|&machine| name_of(machine)).collect();
         settings.lead_calm = tuning.lead_calm;
         settings.votes_first = schedule.votes_first();
-        settings.round_commands_min = schedule.round_commands_min();
+        settings.bundle_commands_min = schedule.bundle_commands_min();
         settings.level = node.level;
         settings.record_executions = true;
         Some(settings)

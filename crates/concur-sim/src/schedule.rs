@@ -261,8 +261,8 @@ impl Schedule {
         Rng::new(self.seed ^ 0xac4f_1257).chance(500_000)
     }
 
-    /// [`concur_replica::Settings::round_commands_min`]. Drawn separately, too.
-    pub(crate) fn round_commands_min(&self) -> Option<usize> {
+    /// [`concur_replica::Settings::bundle_commands_min`]. Drawn separately, too.
+    pub(crate) fn bundle_commands_min(&self) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0x0e0a_d5ee);
         rng.chance(500_000).then(|| 1 + rng.below(3) as usize)
     }

@@ -1,5 +1,6 @@
 //! A replica's state between steps. Each table has its own file and knows nothing of the replica that holds it.
 
+pub(crate) mod bundle;
 pub(crate) mod early;
 pub(crate) mod flights;
 pub(crate) mod following;
@@ -13,7 +14,6 @@ pub(crate) mod pace;
 pub(crate) mod peers;
 pub(crate) mod pending;
 pub(crate) mod reads;
-pub(crate) mod round;
 pub(crate) mod shortest;
 pub(crate) mod spacing;
 pub(crate) mod transfers;

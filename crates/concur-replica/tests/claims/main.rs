@@ -7,11 +7,12 @@
 //! - [`levels`]: how fresh a read is at each level.
 //! - [`reconcile`]: members whose states differ get the state of one.
 //! - [`restarts`]: what a member answers from its own state after a restart.
-//! - [`rounds`]: a busy leader proposes the batches of all members together.
+//! - [`bundles`]: a busy leader proposes the batches of all members together.
 //! - [`scripted`]: one replica, with a protocol that follows a script.
 //! - [`hostile`]: malformed bytes are dropped without effect.
 
 mod any;
+mod bundles;
 mod epochs;
 mod haste;
 mod hostile;
@@ -20,7 +21,6 @@ mod levels;
 mod pump;
 mod reconcile;
 mod restarts;
-mod rounds;
 mod scripted;
 mod tally;
 mod time;

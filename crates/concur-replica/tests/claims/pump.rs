@@ -38,7 +38,7 @@ pub(crate) struct Setup {
     /// Something in the state machine expires.
     pub(crate) keeps_time: bool,
     pub(crate) votes_first: bool,
-    pub(crate) round_commands_min: Option<usize>,
+    pub(crate) bundle_commands_min: Option<usize>,
     pub(crate) seed: u64,
 }
 
@@ -62,7 +62,7 @@ impl Setup {
             reports_everything: false,
             keeps_time: false,
             votes_first: false,
-            round_commands_min: None,
+            bundle_commands_min: None,
             seed: 1,
         }
     }
@@ -184,7 +184,7 @@ impl Pump {
         // Some replicas gather small changes, as those of a node do.
         settings.bulk_bytes_min = if index % 2 == 1 { 256 } else { 0 };
         settings.votes_first = self.setup.votes_first;
-        settings.round_commands_min = self.setup.round_commands_min;
+        settings.bundle_commands_min = self.setup.bundle_commands_min;
         settings.session_ttl = self.setup.session_ttl;
         settings.absence_max = self.setup.absence_max;
         settings.close_instances_max = self.setup.close_instances_max;

@@ -286,7 +286,7 @@ impl NodeOptions {
             transfer_bytes_max: TRANSFER_BYTES,
             bulk_bytes_min: BULK_BYTES_MIN,
             votes_first: true,
-            round_commands_min: Some(ROUND_COMMANDS_MIN),
+            bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
             // This number differs for every run, even between a disk and a copy of it.
             ..Settings::new(Arc::new(config), group.strategy, BootCount(me.start.run))
         }
@@ -316,4 +316,4 @@ const TRANSFER_BYTES: usize = 1 << 20;
 /// Fewer changes wait for the next tick: no acknowledgement or reply should wait while they are collected.
 const BULK_BYTES_MIN: u64 = 48 << 10;
 /// A member with fewer commands in two batches may well have no next one.
-const ROUND_COMMANDS_MIN: usize = 16;
+const BUNDLE_COMMANDS_MIN: usize = 16;

@@ -7,9 +7,9 @@ use std::time::Duration;
 const GAP: Duration = Duration::from_micros(200);
 
 /// A group whose leader knows how quick an idle decision is, and that leader.
-fn led(strategy: &str, round_commands_min: Option<usize>) -> (Pump, usize) {
+fn led(strategy: &str, bundle_commands_min: Option<usize>) -> (Pump, usize) {
     let setup = Setup::new(concur_decision::find(strategy).unwrap(), 3);
-    let mut pump = Pump::new(Setup { round_commands_min, batch_commands_max: 1000, ..setup });
+    let mut pump = Pump::new(Setup { bundle_commands_min, batch_commands_max: 1000, ..setup });
     pump.keeps_order = true;
     pump.run(4 * ELECTION);
     let leader = usize::from(pump.replica(0).status().protocol.leader.expect("one leads").0);
@@ -22,7 +22,7 @@ fn led(strategy: &str, round_commands_min: Option<usize>) -> (Pump, usize) {
 
 /// Every member gets a command after each gap, and its disk syncs after every tenth. Returns how often the leader proposed.
 fn load(pump: &mut Pump, leader: usize, gaps: usize, tokens: &mut Vec<Token>) -> usize {
-    let mut rounds = 0;
+    let mut proposals = 0;
     for gap in 0..gaps {
         let logged = pump.nodes[leader].records.len();
         for member in 0..3 {
@@ -31,27 +31,27 @@ fn load(pump: &mut Pump, leader: usize, gaps: usize, tokens: &mut Vec<Token>) ->
             tokens.push(pump.command(member, None, &[member as u8, 1]));
         }
         pump.run(GAP);
-        rounds += usize::from(pump.nodes[leader].records.len() > logged);
+        proposals += usize::from(pump.nodes[leader].records.len() > logged);
     }
     for member in 0..3 {
         pump.nodes[member].holds_sync = false;
         pump.settle(member);
     }
-    rounds
+    proposals
 }
 
 #[test]
-fn same_commands_take_less_than_half_the_rounds() {
+fn same_commands_take_less_than_half_the_proposals() {
     for strategy in ["raft", "multipaxos"] {
         let [apart, together] = [None, Some(16)].map(|commands_min| {
             let ((mut pump, leader), mut tokens) = (led(strategy, commands_min), Vec::new());
-            let rounds = load(&mut pump, leader, 1000, &mut tokens);
+            let proposals = load(&mut pump, leader, 1000, &mut tokens);
             tokens.into_iter().for_each(|token| drop(pump.ok(token)));
             pump.converge();
             assert_eq!([0, 1, 2].map(|key| pump.count(leader, key)), [1000; 3]);
-            rounds
+            proposals
         });
-        assert!(2 * together < apart, "{strategy}: {together} rounds against {apart}");
+        assert!(2 * together < apart, "{strategy}: {together} proposals against {apart}");
     }
 }
 
@@ -68,7 +68,7 @@ fn others_go_on_soon_when_an_awaited_member_is_cut_off() {
         pump.run(Duration::from_millis(10 + 2 * 6));
         let answered = |(at, token): (usize, &Token)| at % 3 == lost || pump.answers.get(token).is_some_and(Result::is_ok);
         assert!(tokens.iter().enumerate().all(answered), "after {gaps} gaps");
-        waited_in_vain += usize::from(pump.notes.contains("round waited in vain"));
+        waited_in_vain += usize::from(pump.notes.contains("bundle waited in vain"));
     }
     assert!(waited_in_vain >= 15, "the member was awaited in only {waited_in_vain} runs");
 }

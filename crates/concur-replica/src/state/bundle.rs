@@ -1,4 +1,4 @@
-//! The next round of a leader: whose batches it waits for, so that they share one sync at every member.
+//! The next bundle of a leader: whose batches it waits for, so that they share one sync at every member.
 //!
 //! A busy member forwards its next batch as soon as it learns of the decision of its last one. A leader that proposed its own batch at once
 //! would make everybody sync for that one, and again for each forwarded one. So it waits, but only where that pays:
@@ -6,7 +6,7 @@
 //! - for a member whose batches are large and that came in time lately;
 //! - for a time in proportion to how much longer than the shortest the last decisions took. So it waits where members are busy, and not
 //!   where they are far away;
-//! - until any other batch is forwarded, which would make a round anyway.
+//! - until any other batch is forwarded, which needs a sync anyway.
 
 use super::shortest::Shortest;
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Time, Value};
@@ -20,7 +20,7 @@ const LATE_MAX: u8 = 3;
 
 /// Who is waited for, and the batches that have come meanwhile.
 #[derive(Debug, Default)]
-pub(crate) struct Round {
+pub(crate) struct Bundle {
     awaited: ReplicaSet,
     until: Time,
     batches: Vec<Value>,
@@ -43,8 +43,8 @@ struct Forwarder {
     credit: u8,
 }
 
-impl Round {
-    /// Until when batches wait for the round, if they do.
+impl Bundle {
+    /// Until when batches wait for the bundle, if they do.
     pub(crate) fn waits_until(&self) -> Option<Time> {
         (!self.awaited.is_empty()).then_some(self.until)
     }
@@ -113,16 +113,16 @@ mod tests {
 
     /// A leader with the followers 1 and 2, whose quickest decision took a millisecond.
     struct Leader {
-        round: Round,
+        bundle: Bundle,
         now: Time,
         number: u64,
         proposed: Vec<Value>,
     }
 
     impl Leader {
-        /// After rounds that each took so long, with so many commands a batch.
+        /// After bundles that each took so long, with so many commands a batch.
         fn after(took: Duration, commands: usize) -> Self {
-            let mut leader = Self { round: Round::default(), now: Time::from_millis(1_000), number: 0, proposed: Vec::new() };
+            let mut leader = Self { bundle: Bundle::default(), now: Time::from_millis(1_000), number: 0, proposed: Vec::new() };
             for took in [MS, took, took] {
                 leader.forward(1);
                 leader.forward(2);
@@ -136,14 +136,14 @@ mod tests {
             self.number += 1;
             let id = BatchId { origin: ReplicaId(from), boot: BootCount(1), number: self.number };
             let batch = Batch { id, logged_ms: 0, footprint: Footprint::Everything, commands: Vec::new().into() };
-            self.round.join(id.origin, Value::Batch(batch), self.now);
+            self.bundle.join(id.origin, Value::Batch(batch), self.now);
             self.pass(Duration::ZERO)
         }
 
         fn pass(&mut self, time: Duration) -> usize {
             self.now = self.now + time;
-            self.round.give_up(self.now);
-            let batches = self.round.begin(self.now);
+            self.bundle.give_up(self.now);
+            let batches = self.bundle.begin(self.now);
             let count = batches.len();
             self.proposed.extend(batches);
             count
@@ -152,20 +152,20 @@ mod tests {
         fn decide(&mut self, took: Duration, commands: usize) {
             self.now = self.now + took;
             for id in std::mem::take(&mut self.proposed).iter().filter_map(Value::id) {
-                self.round.applied(id, commands, 2 * BUSY, WAIT_MAX, self.now);
+                self.bundle.applied(id, commands, 2 * BUSY, WAIT_MAX, self.now);
             }
         }
 
         fn wait(&self) -> Option<Duration> {
-            self.round.waits_until().map(|until| until.since(self.now))
+            self.bundle.waits_until().map(|until| until.since(self.now))
         }
     }
 
     #[test]
     fn batches_of_busy_members_are_proposed_together() {
         let mut leader = Leader::after(2 * MS, BUSY);
-        assert_eq!((leader.wait(), leader.round.wake_at()), (Some(3 * MS), None));
-        assert_eq!((leader.forward(2), leader.round.wake_at()), (0, Some(leader.now + 3 * MS)));
+        assert_eq!((leader.wait(), leader.bundle.wake_at()), (Some(3 * MS), None));
+        assert_eq!((leader.forward(2), leader.bundle.wake_at()), (0, Some(leader.now + 3 * MS)));
         assert_eq!((leader.forward(1), leader.wait()), (2, None));
     }
 
