@@ -333,8 +333,18 @@ impl Pair {
             if settled.is_some() {
                 return settled;
             }
-            for (which, side) in self.sides().into_iter().enumerate() {
-                answered[which] |= side.streams[&stream].progresses > before[which];
+            // The marker's write may overtake the request, so an answer that etcd gave is awaited from the other side.
+            let deadline = Instant::now() + self.patience;
+            loop {
+                for (which, Side { streams, known, .. }) in self.sides().into_iter().enumerate() {
+                    let stream = streams.get_mut(&stream).expect("it is open");
+                    stream.drain(known);
+                    answered[which] |= stream.progresses > before[which];
+                }
+                if !answered[0] || answered[1] || Instant::now() >= deadline {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(5)).await;
             }
             if answered[0] || !answered[1] {
                 break;
