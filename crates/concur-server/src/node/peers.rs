@@ -71,8 +71,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     fn new(me: Me, links: Box<dyn Links>, inbox: mpsc::Receiver<FromPeer>, standing: Arc<Mutex<Standing>>) -> Self {
-        let silenced = lock(&standing).is_silenced();
-        Self { me, links, inbox, connected: BTreeSet::new(), told: (0, None), standing, silenced }
+        Self { me, links, inbox, connected: BTreeSet::new(), told: (0, None), standing, silenced: false }
     }
 
     /// Why this node's disk is refused by its peers, if it is.
@@ -97,7 +96,7 @@ impl Peers {
 
     /// Sets the peers to reach; see [`Links::keep`].
     pub(crate) fn keep(&mut self, peers: Vec<Peer>, groups: Vec<Listed>) {
-        if self.silenced {
+        if lock(&self.standing).is_silenced() {
             return;
         }
         let others = peers.into_iter().filter(|peer| peer.node != self.me.node);
