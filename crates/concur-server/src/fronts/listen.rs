@@ -9,7 +9,7 @@ use crate::serve::{Answering, Dispatch, Divert, Listener, ServeLimits, Socket, S
 use concur_tls::{ServerTls, TlsError, host_port, is_tls};
 use http::{Request, Response};
 use hyper::body::Incoming;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{Resource, getrlimit};
 use std::convert::Infallible;
 use std::io::{Error, ErrorKind};
@@ -131,7 +131,13 @@ fn bind_port(address: &str) -> std::io::Result<TcpListener> {
 
 /// A port on all addresses, of IPv4 and IPv6.
 fn bind_both(port: u16) -> rustix::io::Result<TcpListener> {
-    let socket = rustix::net::socket_with(AddressFamily::INET6, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    #[cfg(not(target_vendor = "apple"))]
+    let socket = rustix::net::socket_with(AddressFamily::INET6, SocketType::STREAM, rustix::net::SocketFlags::CLOEXEC, None)?;
+    // macOS cannot set the flag when it creates the socket.
+    #[cfg(target_vendor = "apple")]
+    let socket = rustix::net::socket(AddressFamily::INET6, SocketType::STREAM, None)?;
+    #[cfg(target_vendor = "apple")]
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
     sockopt::set_ipv6_v6only(&socket, false)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
     rustix::net::bind(&socket, &SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))?;
