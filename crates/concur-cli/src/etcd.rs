@@ -60,8 +60,9 @@ pub(crate) fn main() -> ExitCode {
 fn version() -> String {
     let (os, machine) = (std::env::consts::OS, if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH });
     format!(
-        "etcd Version: {}\nGit SHA: none\nGo Version: none\nGo OS/Arch: {os}/{machine}\nConcur Version: {}\n",
+        "etcd Version: {}\nGit SHA: {}\nGo Version: none\nGo OS/Arch: {os}/{machine}\nConcur Version: {}\n",
         concur::ETCD_VERSION,
+        crate::version::COMMIT,
         env!("CARGO_PKG_VERSION")
     )
 }

@@ -1,5 +1,7 @@
 //! The programs `concur` and `etcd`. The second starts a node with etcd's flags.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! There is one tree of commands, with a module for each family. A command prints its data on standard output, in the form that `-o` chooses, and
 //! everything else on standard error, and ends with one of the codes of `exit::Exit`. A flag's value comes from the command
 //! line, else from its `CONCUR_*` variable, else from its default.
@@ -30,6 +32,7 @@ mod strategies;
 mod table;
 mod text;
 mod txn;
+mod version;
 mod watch;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -42,7 +45,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run and use replicated systems, with the consensus protocol that fits.
 #[derive(Debug, Parser)]
-#[command(name = "concur", version, propagate_version = true, after_help = EXIT_CODES)]
+#[command(name = "concur", version = version::VERSION, propagate_version = true, after_help = EXIT_CODES)]
 pub(crate) struct Program {
     #[command(subcommand)]
     command: Command,

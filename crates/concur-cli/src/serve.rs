@@ -256,7 +256,13 @@ pub(crate) fn launch(launch: &Launch) -> Result<(), RunError> {
     process::raise_open_files();
     process::give_memory_back();
     let Launch { system, name, serving } = launch;
-    tracing::info!(name, version = env!("CARGO_PKG_VERSION"), strategy = system.decision_making.0.traits.name, "starting");
+    tracing::info!(
+        name,
+        version = env!("CARGO_PKG_VERSION"),
+        commit = crate::version::COMMIT,
+        strategy = system.decision_making.0.traits.name,
+        "starting"
+    );
     let ready = move || {
         tracing::info!("ready to serve client requests");
         notify_systemd();
