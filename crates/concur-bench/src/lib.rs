@@ -1,5 +1,7 @@
 //! The load generator behind `concur bench`: puts load on a running cluster and measures what it costs.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! It speaks etcd's v3 API, so it drives any server of that API, ours or a real etcd. A run is a closed loop (a fixed number of clients, each
 //! with one operation at a time) or an open one (a fixed number of operations a second, with latency counted from the moment at which each was
 //! due). It reports throughput, percentiles, failures by kind and, if it is told the servers' processes, their CPU time for each operation and

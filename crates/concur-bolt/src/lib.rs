@@ -1,5 +1,7 @@
 //! Database files of bbolt, the store under etcd, which etcd's snapshots consist of.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! A file is a sequence of pages of one size. A page begins with its number, its kind, how many elements it has, and how many further pages
 //! belong to it (for large values). Pages 0 and 1 are *metas*. The valid one with the higher transaction names the root.
 //! From the root, *branch* pages lead to *leaf* pages, all in the order of keys. The leaves of the root hold *buckets*: each is a

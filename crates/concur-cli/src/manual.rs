@@ -60,9 +60,10 @@ fn shell(line: &str) -> Vec<Vec<String>> {
 fn of_concur(mut words: Vec<String>) -> Option<Vec<String>> {
     let variables = words.iter().take_while(|word| word.contains('=') && !word.starts_with('-')).count();
     words.drain(..variables);
-    let built = words.starts_with(&["cargo", "run", "--release", "--"].map(str::to_owned));
-    if built {
-        words.splice(..4, ["concur".to_owned()]);
+    for cargo in [&["cargo", "run", "--"][..], &["cargo", "run", "--release", "--"]] {
+        if words.iter().take(cargo.len()).eq(cargo) {
+            words.splice(..cargo.len(), ["concur".to_owned()]);
+        }
     }
     words.first().is_some_and(|program| program == "concur" || program == "target/release/concur").then_some(words)
 }

@@ -1,5 +1,7 @@
 //! Consensus protocols: one folder for each, and the registry that lists them.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! A protocol implements [`concur_core::Protocol`] in its own folder, and one line in the `registry!` list below adds it. Everything else
 //! (configuration keys, the command line, the simulator, the benchmarks, the tables in the docs) iterates [`registry`] or calls [`find`].
 //! The same line generates the constants of [`DecisionMaking`] and the enums of the families, such as [`Leadership`].

@@ -1,5 +1,7 @@
 //! The replicated key-value store: revisions, transactions, leases, and history for watches, with the semantics of etcd v3.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! [`Kv`] is a state machine without I/O. It applies a [`Command`] at a logged time and returns a [`Reply`]; it answers a [`Query`] from
 //! its present state. Replicas that apply the same commands in the same order have the same state, down to the bytes of their durable
 //! images.

@@ -1,5 +1,7 @@
 //! Membership: the configuration of a group, and the changes that lead from one to the next.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! A group's history is a chain of epochs. Each has a [`Configuration`]: the members with their roles and weights, the strategy, and the
 //! first leader. A reconfiguration entry ends the epoch (`Seal` in the code): it is decided like any value, and its body is the next
 //! configuration. One mechanism serves every protocol, and no protocol knows of it.

@@ -5,8 +5,8 @@
 //! is the native API, and [`concur::peer::v1`] what members say to each other. [`grpc::health::v1`] is the health
 //! check that load balancers know.
 //!
-//! The Rust code under `src/generated` is checked in, so a build needs neither protoc nor a generator. The test
-//! `generated` makes it again from `proto/` and compares; with `CONCUR_PROTO_WRITE=1` in the environment it writes it.
+//! The Rust code under `src/generated` is checked in, so a build needs neither protoc nor a generator.
+//! `tools/protogen` compares it with `proto/`, and `cargo xtask bless` regenerates it.
 //! Every `bytes` field is a [`bytes::Bytes`], a slice of the frame it arrived in.
 //!
 //! What is not here: behaviour. The front ends convert and check requests.

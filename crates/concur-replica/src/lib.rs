@@ -1,5 +1,7 @@
 //! One replica of a group: it takes client requests, has its protocol decide them, and applies the decisions to the state machine.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! ```text
 //! client request ─ admit ─ propose ─ replicate ─ commit ─ apply ─── reply
 //!                  (level,  (batch,   (protocol;   (decided,  (state    (to the waiting

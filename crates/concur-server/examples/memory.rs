@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p concur-server --example memory -- 127.0.0.1:2379`
 
-#[path = "../tests/common/mod.rs"]
+#[path = "../tests/integration/common/mod.rs"]
 mod common;
 
 #[tokio::main(flavor = "current_thread")]

@@ -1,5 +1,7 @@
 //! The node, and the front ends on it.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! ```text
 //!   serve ──▶ etcd · native        front ends, each in a folder of its own: they ask a handle
 //!                  │

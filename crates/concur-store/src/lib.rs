@@ -1,5 +1,7 @@
 //! Durable storage of a node.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! - [`log`]: the write-ahead log, one for each node; its codec and recovery do not depend on the disk.
 //! - [`dir`]: the data directory, its lock and its identity.
 //! - [`engine`]: the applied state, written in the background.

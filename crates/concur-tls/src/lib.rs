@@ -1,5 +1,7 @@
 //! TLS for listeners and callers: certificates from files that may change, and what is verified.
 //!
+//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//!
 //! [`TlsOptions`] names files, as etcd's flags do. [`ServerTls`] is a listener's side of them, and [`Dialer`] the side of whoever
 //! connects. Both look at their files at each handshake, in a thread for what may block. A certificate, key, list of authorities or of
 //! revoked certificates that was replaced counts from the next connection on, and open connections go on. If the files cannot be

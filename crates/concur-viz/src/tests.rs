@@ -1,6 +1,6 @@
 //! What holds for every picture, whatever the data: seeded runs over odd names and odd numbers.
 //!
-//! With CONCUR_VIZ_PAGES=DIRECTORY the pages are written there, for `.ci/report --long-names` to open.
+//! With CONCUR_VIZ_PAGES=DIRECTORY the pages are written there, for `tests/browser/check_page.py --long-names` to open.
 
 use crate::text::{self, Face};
 use crate::{

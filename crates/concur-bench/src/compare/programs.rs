@@ -8,7 +8,7 @@ use crate::{BenchError, ProgramArgs};
 
 /// The name of every etcd in tables; its version stands beside it.
 pub(super) const ETCD: &str = "etcd";
-/// Where `.ci/etcd/build` is told to put etcd, from the working directory.
+/// Where `tests/compat/etcd/build.sh` is told to put etcd, from the working directory.
 const BUILT_ETCD: &str = "target/etcd/etcd";
 
 /// The rival of a measurement that has only one.

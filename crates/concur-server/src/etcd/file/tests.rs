@@ -11,7 +11,7 @@ use concur_store::engine::{Engine, EngineRead, MemoryEngine, View, Write};
 use std::io::Cursor;
 use std::sync::Arc;
 
-/// Made by `.ci/etcd/fixture`.
+/// Made by `tests/compat/etcd/make_snapshot.sh`.
 const REAL: &[u8] = include_bytes!("../../../tests/data/etcd.snapshot");
 const GROUP: GroupId = GroupId(0);
 const NOW_MS: u64 = 1_700_000_000_000;

@@ -1,0 +1,19 @@
+//! Tests of the commands that need no running server. The others are in `tests/system` at the repository's root.
+
+mod golden;
+mod import_etcd;
+mod input_files;
+mod lab;
+mod version;
+
+use concur_testkit::clean_command;
+use std::process::Command;
+
+fn concur() -> Command {
+    clean_command(env!("CARGO_BIN_EXE_concur"), "concur")
+}
+
+/// The program under the name that makes it start as etcd does.
+fn etcd() -> Command {
+    clean_command(env!("CARGO_BIN_EXE_concur"), "etcd")
+}

@@ -1,0 +1,6 @@
+//! Integration tests of the native client, against clusters in this process.
+
+mod auth;
+mod cache;
+mod cluster;
+mod levels;

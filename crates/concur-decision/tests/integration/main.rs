@@ -1,0 +1,10 @@
+//! Integration tests of the protocols, stepped by hand, under random schedules and by exhaustive search.
+
+mod common;
+mod epaxos;
+mod explore;
+mod fastpaxos;
+mod mencius;
+mod multipaxos;
+mod paxos;
+mod raft;

@@ -1,0 +1,5 @@
+//! Integration tests of the lab.
+
+mod closed_forms;
+mod fears;
+mod levels;

@@ -1,0 +1,180 @@
+//! A client listener's HTTP/2: it answers as the generated services on hyper do, writes once a turn, and notices clients that are gone.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::common::{Node, Setup};
+use bytes::Bytes;
+use concur_proto::etcdserverpb as pb;
+use concur_server::etcd::front::Front;
+use concur_server::etcd::{Etcd, EtcdLimits};
+use concur_server::handle::store::{StoreHandle, StoreLimits};
+use concur_server::handle::{Ask, Handle};
+use concur_server::metrics::{Labels, Metrics};
+use concur_server::serve::{ServeLimits, Socket, serve};
+use h2::client::{ResponseFuture, SendRequest};
+use http::{HeaderMap, Request};
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The preface and empty settings.
+const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+async fn socket() -> (Socket, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    (Socket { listener: listener.into(), tls: None, traffic: Default::default() }, address)
+}
+
+async fn connect(address: SocketAddr) -> SendRequest<Bytes> {
+    let stream = TcpStream::connect(address).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    let (client, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+fn framed(message: &impl Message) -> Vec<u8> {
+    [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
+}
+
+fn put(value_bytes: usize) -> Vec<u8> {
+    framed(&pb::PutRequest { key: "k".into(), value: vec![7; value_bytes].into(), prev_kv: true, ..Default::default() })
+}
+
+fn range() -> Vec<u8> {
+    framed(&pb::RangeRequest { key: "k".into(), ..Default::default() })
+}
+
+async fn call(client: &SendRequest<Bytes>, method: &str, header: Option<(&str, &str)>, frames: &[Vec<u8>]) -> ResponseFuture {
+    let request = Request::post(format!("http://node/etcdserverpb.KV/{method}")).header("content-type", "application/grpc");
+    let request = header.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+    let (answer, mut stream) = client.clone().ready().await.unwrap().send_request(request.body(()).unwrap(), frames.is_empty()).unwrap();
+    for (i, frame) in frames.iter().enumerate() {
+        stream.send_data(frame.clone().into(), i + 1 == frames.len()).unwrap();
+    }
+    answer
+}
+
+/// The headers, body and trailers of an answer.
+async fn whole(answer: ResponseFuture) -> (HeaderMap, Vec<u8>, Option<HeaderMap>) {
+    let (head, mut body) = timeout(PATIENCE, answer).await.unwrap().unwrap().into_parts();
+    let mut bytes = Vec::new();
+    if head.headers.contains_key("grpc-status") {
+        return (head.headers, bytes, None);
+    }
+    while let Some(data) = body.data().await.transpose().unwrap() {
+        body.flow_control().release_capacity(data.len()).unwrap();
+        bytes.extend(data);
+    }
+    (head.headers, bytes, body.trailers().await.unwrap())
+}
+
+#[tokio::test]
+async fn unary_calls_answer_as_the_generated_services_do() {
+    let small = EtcdLimits { request_bytes_max: 100, request_overhead_bytes: 100, ..EtcdLimits::default() };
+    for etcd in [EtcdLimits::default(), small] {
+        let start = || Node::start_with(Setup { etcd: etcd.clone(), ..Setup::default() });
+        let (node, twin, (socket, address)) = (start().await, start().await, socket().await);
+        tokio::spawn(serve(socket, Front::new(twin.etcd.clone()), ServeLimits::default(), twin.stop.subscribe()));
+        let (direct, generated) = (connect(node.address).await, connect(address).await);
+        let headers = [("grpc-encoding", "identity"), ("grpc-encoding", "gzip"), ("grpc-encoding", "br"), ("concur-level", "none")];
+        let bodies = [
+            vec![put(1)],
+            vec![put(150)],
+            vec![put(300)],
+            vec![put(100_000)],
+            vec![range()],
+            vec![range(), vec![]],
+            vec![vec![], range()],
+            vec![range(), range()],
+            vec![range(), vec![0]],
+            range().chunks(3).map(<[u8]>::to_vec).collect(),
+            vec![],
+            vec![vec![0; 5]],
+            vec![vec![1, 0, 0, 0, 0]],
+            vec![vec![0, 0, 0, 0, 9, 1]],
+            vec![vec![0, 0, 0, 0, 1, 0xff]],
+        ];
+        for header in headers.map(Some).into_iter().chain([None]) {
+            for (n, body) in bodies.iter().enumerate() {
+                for (method, body) in [("Put", body), ("Range", &vec![range()]), ("Range", body), ("Txn", body), ("DeleteRange", body)] {
+                    let expected = whole(call(&generated, method, header, body).await).await;
+                    assert_eq!(whole(call(&direct, method, header, body).await).await, expected, "{method}, {header:?}, body {n}");
+                }
+            }
+        }
+        assert_eq!(counts(&node).await, counts(&twin).await);
+    }
+}
+
+/// The counters of calls, from the page that HTTP/2 serves.
+async fn counts(node: &Node) -> std::collections::BTreeSet<String> {
+    let request = Request::get("http://node/metrics").body(()).unwrap();
+    let (answer, _) = connect(node.address).await.send_request(request, true).unwrap();
+    let (headers, page, _) = whole(answer).await;
+    assert_eq!(headers["content-length"], page.len().to_string());
+    let is_count = |line: &&str| line.starts_with("grpc_server") && !line.contains("_bucket") && !line.contains("_sum");
+    String::from_utf8(page).unwrap().lines().filter(is_count).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn answers_of_one_turn_share_a_write() {
+    // The client runs on this thread too, so its writes are counted.
+    let writes = || {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counts.lines().find_map(|line| line.strip_prefix("syscw: ")?.parse::<usize>().ok())
+    };
+    let node = Node::start().await;
+    let client = connect(node.address).await;
+    whole(call(&client, "Put", None, &[put(1200)]).await).await;
+    let (before, mut answers) = (writes(), Vec::new());
+    for _ in 0..40 {
+        answers.push(call(&client, "Range", None, &[range()]).await);
+    }
+    for answer in answers {
+        assert!(whole(answer).await.1.len() > 1200);
+    }
+    // Not every kernel counts.
+    if let Some((before, after)) = before.zip(writes()) {
+        assert!(after - before < 10, "{} writes", after - before);
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_call_is_dropped_and_a_stop_waits_for_the_others() {
+    let (handle, mut asks) = Handle::new(8);
+    let (store, ..) = StoreHandle::new(handle, StoreLimits::default());
+    let etcd =
+        Etcd::new(store, crate::common::IDENTITY, EtcdLimits::default(), Metrics::new(crate::common::IDENTITY, Labels::default()).into());
+    let ((socket, address), (stop, stopped)) = (socket().await, watch::channel(false));
+    let limits = ServeLimits { threads: 2, drain_time_max: PATIENCE, ..ServeLimits::default() };
+    let serving = tokio::spawn(Front::new(etcd).serve(socket, limits, stopped));
+    let client = connect(address).await;
+    let (cancelled, kept) = (call(&client, "Put", None, &[put(1)]).await, call(&client, "Put", None, &[put(2)]).await);
+    let Some(Ask::Command { reply: mut first, .. }) = asks.recv().await else { panic!("a command") };
+    let Some(Ask::Command { reply: second, .. }) = asks.recv().await else { panic!("a command") };
+    stop.send(true).unwrap();
+    drop(cancelled);
+    timeout(PATIENCE, first.closed()).await.unwrap();
+    second.send(Err(concur_server::handle::Refused::Busy)).unwrap();
+    assert_eq!(tonic::Status::from_header_map(&whole(kept).await.0).unwrap().message(), "etcdserver: too many requests");
+    assert_eq!(serving.await.unwrap().unwrap(), 0);
+}
+
+#[tokio::test]
+async fn keepalive_cuts_only_a_client_that_does_not_answer() {
+    let serve = ServeLimits { ping_interval: Duration::from_millis(20), ping_time_max: Duration::from_secs(2), ..ServeLimits::default() };
+    let node = Node::start_with(Setup { serve, ..Setup::default() }).await;
+    let alive = connect(node.address).await;
+    let before = whole(call(&alive, "Range", None, &[range()]).await).await;
+    let (mut dead, mut heard) = (TcpStream::connect(node.address).await.unwrap(), Vec::new());
+    dead.write_all(HELLO).await.unwrap();
+    timeout(PATIENCE, dead.read_to_end(&mut heard)).await.unwrap().unwrap();
+    assert!(heard.windows(9).any(|head| head == b"\0\0\x08\x06\0\0\0\0\0"), "no ping in {heard:?}");
+    assert_eq!(whole(call(&alive, "Range", None, &[range()]).await).await, before);
+}

@@ -1,0 +1,15 @@
+//! Integration tests of the front ends, over real gRPC and HTTP.
+
+mod auth;
+mod auth_matrix;
+mod changes;
+mod common;
+mod errors;
+mod etcd;
+mod gateway;
+mod http2;
+mod limits;
+mod lock;
+mod serve;
+mod side;
+mod watch;

@@ -1,0 +1,5 @@
+//! Integration tests of TLS listeners and clients.
+
+mod as_etcd;
+mod common;
+mod tls;

@@ -1,0 +1,53 @@
+//! Each file under `files/` is a description of a system; beside it stands what is found in it. A file is named for what it shows.
+//!
+//! `cargo xtask bless` rewrites the expected texts.
+
+use concur_testkit::golden;
+use std::fmt::Write;
+use std::path::Path;
+
+fn found(text: &str) -> String {
+    let document = concur::Document::read(text);
+    let mut out = String::new();
+    for finding in document.findings() {
+        writeln!(out, "{finding}").unwrap();
+    }
+    match document.prediction() {
+        None => writeln!(out, "invalid").unwrap(),
+        Some(p) => {
+            writeln!(out, "valid: {} voters, a quorum is {}, {} may be lost", p.voters, p.quorum, p.failures_survived).unwrap();
+            for latency in p.latencies {
+                writeln!(out, "  {} writes in {:?}, {:?} when commands collide", latency.member, latency.usual, latency.collided).unwrap();
+            }
+        }
+    }
+    out
+}
+
+#[test]
+fn each_file_is_answered_with_what_stands_beside_it() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files");
+    let mut seen = 0;
+    let mut results = Vec::new();
+    for entry in std::fs::read_dir(&folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_none_or(|e| e != "toml") {
+            continue;
+        }
+        seen += 1;
+        let got = found(&std::fs::read_to_string(&path).unwrap());
+        results.push(golden::check(&path.with_extension("txt"), &got));
+    }
+    assert!(seen >= 16, "only {seen} files");
+    golden::assert_all(results);
+}
+
+#[test]
+fn every_code_that_is_used_is_explained_once() {
+    let mut codes: Vec<_> = concur::explanations().iter().map(|e| e.code).collect();
+    codes.sort_unstable();
+    codes.dedup();
+    assert_eq!(codes.len(), concur::explanations().len());
+    assert!(concur::explain("c020").is_some());
+    assert!(concur::explain("C999").is_none());
+}

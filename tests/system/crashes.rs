@@ -1,0 +1,53 @@
+//! Members are killed and paused under load: no acknowledged write is lost and no strong read is stale (see `registers`).
+//!
+//! `CONCUR_KILL_ROUNDS` sets the number of faults for each strategy, and `CONCUR_KILL_SEED` chooses them.
+
+use crate::registers::{Api, PER_KEY_NAMESPACE, Workload};
+use crate::{cluster, fault_config, test_each_strategy};
+use concur_core::{Ordering, Rng};
+use concur_testkit::env_number;
+
+const MEMBERS: usize = 3;
+/// The number of acknowledged writes that counts as progress.
+const PROGRESS: u64 = 40;
+/// Large enough that a stopped member soon falls behind the retained log.
+const VALUE_BYTES: usize = 2000;
+
+test_each_strategy!(nothing_acknowledged_is_lost_and_nothing_stale_is_read, check_total_order);
+
+async fn check_total_order(strategy: &str) {
+    check(strategy, Api::Etcd).await;
+}
+
+#[tokio::test]
+async fn per_key_namespace_loses_nothing_and_reads_nothing_stale() {
+    for strategy in concur::registry().iter().filter(|strategy| strategy.traits.order == Ordering::Partial) {
+        tokio::task::LocalSet::new().run_until(check(strategy.traits.name, Api::NativePerKey)).await;
+    }
+}
+
+async fn check(strategy: &str, api: Api) {
+    let (rounds, seed) = (env_number("CONCUR_KILL_ROUNDS", 6), env_number("CONCUR_KILL_SEED", 1));
+    println!("CONCUR_KILL_SEED={seed} CONCUR_KILL_ROUNDS={rounds}");
+    let config = fault_config(strategy) + &format!("[[namespace]]\nname = \"{PER_KEY_NAMESPACE}\"\norder = \"per-key\"\n");
+    let mut cluster = cluster("crashes", MEMBERS).with_config(&config).started();
+    let mut workload = Workload::start(&cluster, api, VALUE_BYTES).await;
+    workload.wait_for_writes(&cluster, PROGRESS).await;
+    let mut rng = Rng::new(seed);
+    for _ in 0..rounds {
+        let (member, writes) = (rng.below(MEMBERS as u64) as usize, 1 + rng.below(PROGRESS));
+        if rng.below(3) < 2 {
+            cluster.kill(member);
+            workload.wait_for_writes(&cluster, writes).await;
+            cluster.start(member);
+        } else {
+            cluster.pause(member);
+            workload.wait_for_writes(&cluster, writes).await;
+            cluster.resume(member);
+        }
+        workload.wait_for_writes(&cluster, PROGRESS).await;
+    }
+    workload.stop().await;
+    workload.assert_held_by(&cluster, 0..MEMBERS).await;
+    println!("{strategy}, {api:?}: {rounds} rounds, {}", workload.summary());
+}

@@ -1,0 +1,72 @@
+//! A node whose disk has no room: it says so, serves what it has, and goes on by itself when there is room again.
+//!
+//! The disk is a limit of how large the node's files may become, which needs no rights and is lifted while it runs. What is written
+//! to the log fits, its segments being small; what the state engine writes does not.
+
+use crate::cluster;
+use concur_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use concur_testkit::grpc::kv_client;
+use concur_testkit::{Cluster, CommandExt, http, wait_until};
+
+const FILE_BYTES_MAX: u64 = 6 << 20;
+const VALUE_BYTES: usize = 256 << 10;
+
+async fn try_large_put(cluster: &Cluster, key: &str) -> Result<(), tonic::Status> {
+    let put = PutRequest { key: key.to_owned().into(), value: vec![b'v'; VALUE_BYTES].into(), ..PutRequest::default() };
+    kv_client(cluster.client(0)).put(put).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_full_disk_refuses_writes_with_a_reason_and_takes_them_again_by_itself() {
+    let mut cluster = cluster("disk-full", 1);
+    // A write beyond the limit must fail instead of ending the process.
+    cluster.spawn(0, &mut cluster.command(0).after_shell("trap '' XFSZ"));
+    cluster.process(0).limit_file_size(Some(FILE_BYTES_MAX));
+    cluster.put(0, "first", "1").await;
+    // A state that fits into a new file is rewritten at once, so the disk stays full only when that fails too.
+    let mut acknowledged = 0;
+    wait_until!(cluster, {
+        acknowledged += usize::from(try_large_put(&cluster, &format!("v{acknowledged}")).await.is_ok());
+        cluster.log(0).contains("too little space")
+    });
+    let status = try_large_put(&cluster, "more").await.unwrap_err();
+    assert!(status.message().contains("space"), "{status:?}");
+    assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"), "reads are served");
+    let health = http::get(cluster.client(0), "/health");
+    assert!(health.contains("\"false\"") && health.contains("disk is full"), "{health}");
+    assert!(http::get(cluster.client(0), "/health?exclude=NOSPACE").contains("\"true\""));
+    let delete = DeleteRangeRequest { key: "v0".into(), ..DeleteRangeRequest::default() };
+    kv_client(cluster.client(0)).delete_range(delete).await.expect("deletions are accepted");
+
+    cluster.process(0).limit_file_size(None);
+    cluster.put(0, "later", "2").await;
+    wait_until!(cluster, http::get(cluster.client(0), "/health").contains("\"true\""));
+    cluster.kill(0);
+    cluster.start(0);
+    cluster.put(0, "restarted", "3").await;
+    for (key, value) in [("first", Some("1")), ("later", Some("2")), ("v0", None)] {
+        assert_eq!(cluster.get(0, key).await.as_deref(), value, "{key}");
+    }
+    for i in 1..acknowledged {
+        assert_eq!(cluster.get(0, &format!("v{i}")).await.map(|value| value.len()), Some(VALUE_BYTES), "v{i} was acknowledged");
+    }
+}
+
+#[tokio::test]
+async fn a_first_start_that_was_cut_short_is_made_again() {
+    let mut cluster = cluster("first-start", 1);
+    // A directory in the place of the temporary state file makes the first start fail there.
+    let temporary = cluster.data_dir(0).join("state.new");
+    std::fs::create_dir_all(temporary.join("in the way")).unwrap();
+    cluster.start(0);
+    cluster.process(0).wait_for_exit();
+    std::fs::remove_dir_all(&temporary).unwrap();
+    // This is left by a start that created its state file in place and was killed.
+    std::fs::write(cluster.data_dir(0).join("state.redb"), vec![0; 1 << 16]).unwrap();
+    cluster.start(0);
+    cluster.put(0, "first", "1").await;
+    cluster.kill(0);
+    cluster.start(0);
+    cluster.put(0, "second", "2").await;
+    assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"));
+}

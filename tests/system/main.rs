@@ -1,0 +1,95 @@
+//! System tests: the `concur` program as real processes, on real disks and sockets.
+//!
+//! `concur-testkit` starts the processes. Most tests wait more than they compute, so `.cargo/config.toml` runs more of them at once than
+//! a small machine has cores. Ignored tests need root or fixed ports; each names the `cargo xtask` command that runs it.
+
+mod bench;
+mod bench_regions;
+mod client_commands;
+mod crashes;
+#[cfg(target_os = "linux")]
+mod demo;
+#[cfg(target_os = "linux")]
+mod disk_full;
+#[cfg(target_os = "linux")]
+mod dsync;
+mod etcd_snapshots;
+mod etcd_startup;
+#[cfg(target_os = "linux")]
+mod group_threads;
+mod membership;
+#[cfg(target_os = "linux")]
+mod memory_limits;
+mod monitoring;
+mod partitions;
+mod peer_connections;
+mod recovery;
+mod registers;
+mod released_data;
+mod restarts;
+#[cfg(target_os = "linux")]
+mod serve_threads;
+mod single_node;
+mod stored_values;
+mod tls;
+#[cfg(target_os = "linux")]
+mod wall_clock;
+
+use concur_testkit::{Cluster, Server, TempDir, clean_command};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_concur-under-test");
+
+/// Flags that make members notice a failure quickly.
+const SHORT_TIMEOUTS: [&str; 4] = ["--heartbeat-interval", "60ms", "--election-timeout", "500ms"];
+
+fn concur() -> Command {
+    clean_command(PROGRAM, "concur")
+}
+
+/// The program under the name that makes it start as etcd does.
+fn etcd() -> Command {
+    clean_command(PROGRAM, "etcd")
+}
+
+/// A cluster of Concur members, not yet started.
+fn cluster(label: &str, size: usize) -> Cluster {
+    Cluster::new(Server::Concur(PROGRAM.into()), TempDir::new(label), size)
+}
+
+/// Configuration for tests that inject faults under load. The log is truncated often, so members also catch up from snapshots.
+fn fault_config(strategy: &str) -> String {
+    format!(
+        "[system]\ndecision_making = \"{strategy}\"\n[timeouts]\nheartbeat = \"60 ms\"\nelection = \"500 ms\"\n\
+         [limits]\nvalue_cache_bytes = \"1 KiB\"\ncheckpoint_bytes = \"128 KiB\"\nretained_bytes_max = \"64 KiB\"\n"
+    )
+}
+
+/// A path from the repository's root.
+fn repository_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}
+
+/// Defines a module with one test for each registered strategy. Each test awaits `$check(strategy_name)` on a `LocalSet`.
+macro_rules! test_each_strategy {
+    ($(#[$attribute:meta])? $name:ident, $check:ident) => {
+        $crate::test_each_strategy!(@define $(#[$attribute])? $name, $check, $);
+    };
+    (@define $(#[$attribute:meta])? $name:ident, $check:ident, $d:tt) => {
+        mod $name {
+            macro_rules! tests {
+                ($d($d folder:ident::$d protocol:ident),+) => {$d(
+                    #[tokio::test]
+                    $(#[$attribute])?
+                    async fn $d folder() {
+                        let strategy = <concur_decision::$d folder::$d protocol as concur_core::Protocol>::TRAITS.name;
+                        tokio::task::LocalSet::new().run_until(super::$check(strategy)).await;
+                    }
+                )+};
+            }
+            concur_decision::each_protocol!(tests);
+        }
+    };
+}
+use test_each_strategy;

@@ -1,0 +1,111 @@
+//! Connections between members: framed by default, gRPC where the preface is rejected.
+
+use crate::cluster;
+use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
+use concur_testkit::grpc::kv_client;
+use concur_testkit::{Cluster, TIMEOUT, free_address, http, wait_until};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+
+const PREFACE: &[u8] = b"\xc0concur peer frames1\r\n\r\n";
+
+fn value(bytes: usize) -> Vec<u8> {
+    let mut value = (0..251).collect::<Vec<u8>>().repeat(bytes / 251 + 1);
+    value.truncate(bytes);
+    value
+}
+
+/// Writes a value of this size, with the size as its key.
+async fn put(cluster: &Cluster, i: usize, bytes: usize) {
+    let put = PutRequest { key: bytes.to_string().into(), value: value(bytes).into(), ..Default::default() };
+    cluster.retry(async || kv_client(cluster.client(i)).put(put.clone()).await).await;
+}
+
+async fn assert_holds(cluster: &Cluster, i: usize, bytes: usize) {
+    let found = cluster.range(i, RangeRequest { key: bytes.to_string().into(), ..Default::default() }).await;
+    assert!(found.kvs[0].value == value(bytes), "the value of {bytes} bytes differs");
+}
+
+/// A member is paused while more is written than its socket and the retained log hold.
+async fn check_paused_member(cluster: Cluster) {
+    let mut cluster = cluster.with_env("CONCUR_LOG_SEGMENT_BYTES", "4MiB");
+    (0..2).for_each(|i| cluster.start(i));
+    put(&cluster, 0, 1).await;
+    cluster.start(2);
+    assert_holds(&cluster, 2, 1).await;
+    wait_until!(cluster, cluster.log(0).matches("connected to the peer").count() >= 2);
+    cluster.pause(2);
+    let sizes = || [0, 300, 65_500, 70_000].into_iter().chain(1_000_000..1_000_020);
+    for bytes in sizes() {
+        put(&cluster, bytes % 2, bytes).await;
+    }
+    cluster.process(0).wait_for_log("answered no ping");
+    cluster.resume(2);
+    for bytes in sizes() {
+        assert_holds(&cluster, 2, bytes).await;
+    }
+    for metric in ["round_trip_time_seconds_count", "sent_bytes", "received_bytes", "sent_failures"] {
+        let is_counted = |line: &str| line.starts_with(&format!("etcd_network_peer_{metric}")) && !line.ends_with(" 0");
+        wait_until!(cluster, http::get(cluster.client(0), "/metrics").lines().any(is_counted));
+    }
+    assert!(!cluster.log(0).contains("transport=\"grpc\""), "{}", cluster.log(0));
+}
+
+#[tokio::test]
+async fn silent_member_is_noticed_and_catches_up() {
+    check_paused_member(cluster("peers", 3)).await;
+}
+
+#[tokio::test]
+async fn silent_member_is_noticed_and_catches_up_over_tls() {
+    check_paused_member(cluster("peers-tls", 3).with_peer_tls().with_args(&["--peer-auto-tls"])).await;
+}
+
+#[tokio::test]
+async fn rejected_preface_falls_back_to_grpc() {
+    let (mut cluster, behind) = (cluster("peers-fallback", 3), free_address());
+    let proxy = TcpListener::bind(cluster.peer(1)).unwrap();
+    cluster.start(0);
+    let mut command = crate::concur();
+    command.args(["serve", "--name", "n1", "--initial-cluster", &cluster.initial_cluster()]);
+    command.args(["--listen-client-urls", &format!("http://{}", cluster.client(1)), "--listen-peer-urls", &format!("http://{behind}")]);
+    cluster.spawn(1, command.args(["--log-segment-bytes", "1MiB", "--data-dir"]).arg(cluster.data_dir(1)));
+    std::thread::spawn(move || proxy.incoming().flatten().for_each(|caller| drop(relay_only_http2(caller, &behind))));
+    put(&cluster, 0, 300).await;
+    assert_holds(&cluster, 1, 300).await;
+    cluster.process(0).wait_for_log("transport=\"grpc\"");
+    cluster.process(1).wait_for_log("transport=\"framed\"");
+}
+
+fn relay_only_http2(mut caller: TcpStream, to: &str) -> std::io::Result<()> {
+    let mut first = [0];
+    caller.peek(&mut first)?;
+    if first != *b"P" {
+        return caller.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+    }
+    let node = TcpStream::connect(to)?;
+    for (mut from, mut to) in [(caller.try_clone()?, node.try_clone()?), (node, caller)] {
+        std::thread::spawn(move || (std::io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+    }
+    Ok(())
+}
+
+#[test]
+fn bad_openings_end_the_connection() {
+    let mut cluster = cluster("peers-bad", 3);
+    cluster.start(0);
+    let answer = |frame: &[u8]| {
+        let mut socket = cluster.wait_for("the peer port", || TcpStream::connect(cluster.peer(0)).ok());
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        socket.set_nodelay(true).unwrap();
+        PREFACE.iter().chain(frame).for_each(|byte| socket.write_all(&[*byte]).unwrap());
+        let mut answer = Vec::new();
+        socket.read_to_end(&mut answer).unwrap();
+        String::from_utf8_lossy(answer.strip_prefix(PREFACE).unwrap()).into_owned()
+    };
+    assert_eq!(answer(&[1, 255, 255, 255, 255]), "", "a hello that is too long");
+    assert_eq!(answer(&[1, 1, 0, 0, 0, 255]), "", "a malformed hello");
+    assert_eq!(answer(&[1, 9, 0, 0, 0]), "", "a hello that never ends");
+    assert_eq!(answer(&[3, 0, 0, 0, 0]), "", "an envelope before the hello");
+    assert!(answer(&[1, 2, 0, 0, 0, 8, 7]).contains("the caller is of cluster 0000000000000007"));
+}

@@ -1,0 +1,121 @@
+//! What a released commit stored opens whole: the data directories and snapshots in `tests/released`.
+//!
+//! The data directories hold their members' addresses, so these tests cannot use free ports and run one at a time.
+
+use crate::{concur, repository_path};
+use concur_proto::etcdserverpb as pb;
+use concur_testkit::grpc::{channel, kv_client};
+use concur_testkit::{CommandExt, POLL_INTERVAL, Process, TIMEOUT, TempDir, text};
+use pb::maintenance_client::MaintenanceClient;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+/// The client addresses in each release's `cluster.toml`.
+const CLIENTS: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:19373"];
+/// The expected files leave out longer lines.
+const LINE_BYTES_MAX: usize = 2000;
+
+static FIXED_PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+#[tokio::test]
+#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+async fn data_directories_open_and_accept_writes() {
+    let _ports = FIXED_PORTS.lock().await;
+    for release in releases() {
+        let archives = entries(&release).into_iter().filter_map(|path| Some(path.to_str()?.strip_suffix(".tar.xz")?.to_owned()));
+        let archives: Vec<String> = archives.collect();
+        assert!(archives.len() >= 6, "{}: {archives:?}", release.display());
+        for stem in archives {
+            println!("{stem}");
+            let dir = TempDir::new("released");
+            unpack(&format!("{stem}.tar.xz"), &dir);
+            let _members = serve(&dir.join(Path::new(&stem).file_name().unwrap()));
+            assert_keys(Path::new(&format!("{stem}.expected"))).await;
+            let mut get = concur();
+            get.args(["get", "--namespace", "orders", "--prefix", "order/", "--timeout", "60s", "--endpoints", &CLIENTS.join(",")]);
+            assert_eq!(get.success(), std::fs::read_to_string(format!("{stem}.orders.expected")).unwrap());
+            let put = pb::PutRequest { key: "new".into(), value: "write".into(), ..Default::default() };
+            let revision = kv_client(CLIENTS[0]).put(put).await.unwrap().into_inner().header.unwrap().revision;
+            assert_equal_hashes(revision).await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+async fn snapshots_restore() {
+    let _ports = FIXED_PORTS.lock().await;
+    for release in releases() {
+        for snapshot in ["native.snapshot", "etcd.db"].map(|name| release.join(name)) {
+            println!("{}", snapshot.display());
+            let dir = TempDir::new("released");
+            std::fs::copy(release.join("cluster.toml"), dir.join("cluster.toml")).unwrap();
+            for name in MEMBERS {
+                let restore = ["snapshot", "restore", "--config", &dir.file("cluster.toml"), "--name", name, "--data-dir", &dir.file(name)];
+                concur().args(restore).arg(&snapshot).success();
+            }
+            let _members = serve(&dir);
+            assert_keys(&release.join("raft.expected")).await;
+        }
+    }
+}
+
+fn releases() -> Vec<PathBuf> {
+    let releases = entries(&repository_path("tests/released/data"));
+    assert!(releases.len() >= 2, "{releases:?}");
+    releases
+}
+
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<PathBuf> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+fn unpack(archive: &str, into: &Path) {
+    let mut tar = Vec::new();
+    lzma_rs::xz_decompress(&mut &std::fs::read(archive).unwrap()[..], &mut tar).unwrap();
+    tar::Archive::new(&tar[..]).unpack(into).unwrap();
+}
+
+fn serve(dir: &Path) -> [Process; 3] {
+    let mut members = MEMBERS.map(|name| {
+        let mut command = concur();
+        command.current_dir(dir).args(["serve", "--until-stdin-ends", "--config", "cluster.toml", "--name", name, "--data-dir", name]);
+        Process::start(&mut command, &dir.join(format!("{name}.log")))
+    });
+    members.iter_mut().for_each(Process::wait_until_ready);
+    members
+}
+
+/// Compares each member's keys with the file, which has the format of `etcdctl get --write-out=fields`.
+async fn assert_keys(expected: &Path) {
+    for client in CLIENTS {
+        let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let response = kv_client(client).range(all).await.unwrap().into_inner();
+        let mut fields = String::new();
+        for kv in response.kvs {
+            writeln!(fields, "\"Key\" : {:?}\n\"CreateRevision\" : {}", text(&kv.key), kv.create_revision).unwrap();
+            writeln!(fields, "\"ModRevision\" : {}\n\"Version\" : {}", kv.mod_revision, kv.version).unwrap();
+            writeln!(fields, "\"Value\" : {:?}\n\"Lease\" : {}", text(&kv.value), kv.lease).unwrap();
+        }
+        writeln!(fields, "\"More\" : {}\n\"Count\" : {}", response.more, response.count).unwrap();
+        let fields: String = fields.split_inclusive('\n').filter(|line| line.len() <= LINE_BYTES_MAX).collect();
+        assert_eq!(fields, std::fs::read_to_string(expected).unwrap(), "{} at {client}", expected.display());
+    }
+}
+
+async fn assert_equal_hashes(revision: i64) {
+    let (deadline, mut hashes) = (Instant::now() + TIMEOUT, Vec::new());
+    while let Some(client) = CLIENTS.get(hashes.len()) {
+        match MaintenanceClient::new(channel(client)).hash_kv(pb::HashKvRequest { revision }).await {
+            Ok(response) => hashes.push(response.into_inner().hash),
+            // The member has not applied the revision yet.
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(status) => panic!("{client}: {status}"),
+        }
+    }
+    assert!(hashes.iter().all(|&hash| hash == hashes[0]), "{hashes:?}");
+}

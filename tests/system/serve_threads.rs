@@ -1,0 +1,100 @@
+//! Nodes that spread their clients over four threads; `group_threads` has those that spread their namespaces.
+
+use crate::cluster;
+use concur_proto::etcdserverpb as pb;
+use concur_testkit::grpc::channel;
+use concur_testkit::{CommandExt, Process, Signal, TIMEOUT};
+use pb::kv_client::KvClient;
+use pb::lease_client::LeaseClient;
+use pb::watch_client::WatchClient;
+use std::collections::BTreeSet;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::Streaming;
+
+/// One for each thread of each node.
+const CLIENTS: usize = 12;
+const PUTS: usize = 25;
+
+async fn watch(address: &str) -> Streaming<pb::WatchResponse> {
+    let create = pb::WatchCreateRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let mut told = WatchClient::new(channel(address)).watch(tokio_stream::once(create)).await.unwrap().into_inner();
+    assert!(told.message().await.unwrap().unwrap().created);
+    told
+}
+
+/// Writes a key under a lease, reads each write back, renews the lease and revokes it. Returns the revisions that this made.
+async fn write(address: String, key: String) -> Vec<i64> {
+    let channel = channel(&address);
+    let (mut kv, mut leases, mut revisions) = (KvClient::new(channel.clone()), LeaseClient::new(channel), Vec::new());
+    let id = leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap().into_inner().id;
+    for n in 0..PUTS {
+        let put = pb::PutRequest { key: key.clone().into(), value: n.to_string().into(), lease: id, ..Default::default() };
+        revisions.push(kv.put(put).await.unwrap().into_inner().header.unwrap().revision);
+        let read = kv.range(pb::RangeRequest { key: key.clone().into(), ..Default::default() }).await.unwrap().into_inner();
+        assert_eq!(read.kvs[0].value, n.to_string());
+    }
+    let mut renewed = leases.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id })).await.unwrap().into_inner();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+    revisions.push(leases.lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap().into_inner().header.unwrap().revision);
+    revisions
+}
+
+async fn write_all(addresses: &[String]) -> Vec<i64> {
+    let writers: JoinSet<_> = (0..CLIENTS).map(|i| write(addresses[i % addresses.len()].clone(), format!("k/{i}"))).collect();
+    let revisions: BTreeSet<_> = writers.join_all().await.into_iter().flatten().collect();
+    assert_eq!(revisions.len(), CLIENTS * (PUTS + 1));
+    revisions.into_iter().collect()
+}
+
+/// How often each of a process's threads for clients has gone to sleep.
+fn sleeps(process: &Process) -> Vec<usize> {
+    let states = process.thread_files("status").into_iter();
+    let count = |state: String| state.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok());
+    states.filter(|state| state.contains("clients-")).filter_map(count).collect()
+}
+
+#[tokio::test]
+async fn four_threads_serve_puts_watches_and_leases_and_stop_cleanly() {
+    let mut cluster = cluster("threads", 3).with_env("CONCUR_SERVE_THREADS", "4").started();
+    let mut watches = Vec::new();
+    for i in 0..3 {
+        cluster.put(i, "ready", "yes").await;
+        for _ in 0..CLIENTS / 3 {
+            watches.push(watch(cluster.client(i)).await);
+        }
+    }
+    let revisions = write_all(&cluster.clients()).await;
+    for watch in &mut watches {
+        let mut told = Vec::new();
+        while told.len() < revisions.len() {
+            let events = timeout(TIMEOUT, watch.message()).await.unwrap().unwrap().unwrap().events;
+            told.extend(events.into_iter().map(|event| event.kv.unwrap().mod_revision));
+        }
+        assert_eq!(told, revisions);
+    }
+    let sleeps = sleeps(cluster.process(0));
+    assert!(sleeps.len() == 3 && sleeps.iter().all(|count| *count > 10), "{sleeps:?}");
+    cluster.process(0).signal(Signal::TERM);
+    for watch in &mut watches[..CLIENTS / 3] {
+        assert!(!matches!(timeout(TIMEOUT, watch.message()).await.unwrap(), Ok(Some(_))));
+    }
+    assert!(cluster.process(0).wait_for_exit().success(), "{}", cluster.log_tails());
+    assert!(!cluster.log(0).contains("panicked"), "{}", cluster.log_tails());
+    cluster.start(0);
+    assert_eq!(cluster.get_serializable(0, "ready").await.as_deref(), Some("yes"));
+}
+
+#[tokio::test]
+async fn many_threads_fit_in_a_gigabyte_of_address_space() {
+    let mut cluster = cluster("address-space", 1).with_args(&["--serve-threads", "16"]).with_env("CONCUR_LOG_SEGMENT_BYTES", "32MiB");
+    cluster.spawn(0, &mut cluster.command(0).after_shell("ulimit -v 1000000"));
+    cluster.process(0).wait_until_ready();
+    let mut kv = KvClient::new(channel(cluster.client(0)));
+    for n in 0..64 {
+        let put = pb::PutRequest { key: format!("large/{n}").into(), value: vec![7; 1 << 20].into(), ..Default::default() };
+        kv.put(put).await.unwrap_or_else(|status| panic!("{status}\n{}", cluster.log_tails()));
+    }
+    write_all(&cluster.clients()).await;
+}

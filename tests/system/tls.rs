@@ -1,0 +1,144 @@
+//! TLS between processes, with certificates as OpenSSL makes them for etcd's users (`certificates/make.sh`).
+
+use crate::{concur, etcd};
+use concur_testkit::{Process, TempDir, free_address, http, text};
+use std::process::Output;
+
+const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
+
+/// Starts a node as `etcd`. Relative paths in `arguments` name certificates.
+fn start(dir: &TempDir, name: &str, arguments: &[&str]) -> Process {
+    let mut command = etcd();
+    command.current_dir(CERTIFICATES).args(["--name", name, "--data-dir", &dir.file(name)]).args(arguments);
+    Process::start(&mut command, &dir.join(format!("{name}.log")))
+}
+
+/// Runs a command of a client who shows a certificate.
+fn ask(endpoint: &str, authority: &str, who: &str, arguments: &[&str]) -> Output {
+    let (certificate, key) = (format!("{who}.crt"), format!("{who}.key"));
+    let mut command = concur();
+    command.args(arguments).args(["--endpoints", endpoint, "--timeout", "20s", "--cacert", authority]);
+    command.args(["--cert", &certificate, "--key", &key]).current_dir(CERTIFICATES).output().unwrap()
+}
+
+#[test]
+fn one_certificate_that_signed_itself_does_for_members_and_clients() {
+    let dir = TempDir::new("one-certificate");
+    let (clients, peers) = ([free_address(), free_address()], [free_address(), free_address()].map(|peer| format!("https://{peer}")));
+    let cluster = format!("n0={},n1={}", peers[0], peers[1]);
+    let mut nodes = [0, 1].map(|i| {
+        let client = format!("https://{}", clients[i]);
+        let urls = ["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peers[i]];
+        let cluster = ["--initial-advertise-peer-urls", &peers[i], "--initial-cluster", &cluster];
+        let for_clients = ["--cert-file", "tls.crt", "--key-file", "tls.key", "--trusted-ca-file", "tls.crt", "--client-cert-auth"];
+        let for_peers =
+            ["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt", "--peer-client-cert-auth"];
+        start(&dir, &format!("n{i}"), &[&urls[..], &cluster, &for_clients, &for_peers].concat())
+    });
+    nodes.iter_mut().for_each(Process::wait_until_ready);
+    let put = ask(&clients[0], "tls.crt", "tls", &["put", "a", "1"]);
+    assert!(put.status.success(), "{}", text(&put.stderr));
+    let got = ask(&clients[1], "tls.crt", "tls", &["get", "a"]);
+    assert!(text(&got.stdout).contains('1'), "{}", text(&got.stderr));
+}
+
+/// `etcdctl endpoint health` takes "permission denied" for health, and "user name is empty" for none.
+#[test]
+fn who_may_little_sees_that_a_member_is_healthy() {
+    let dir = TempDir::new("limited");
+    let (client, plain, metrics, peer) = (free_address(), free_address(), free_address(), format!("http://{}", free_address()));
+    let urls = format!("https://{client},http://{plain}");
+    let mut node = start(
+        &dir,
+        "n",
+        &[
+            &["--listen-client-urls", &urls, "--advertise-client-urls", &urls, "--listen-metrics-urls", &format!("http://{metrics}")][..],
+            &["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer, "--initial-cluster", &format!("n={peer}")],
+            &["--cert-file", "nobody.crt", "--key-file", "nobody.key", "--trusted-ca-file", "ca.pem", "--client-cert-auth"],
+        ]
+        .concat(),
+    );
+    node.wait_until_ready();
+    for (path, body) in [
+        ("user/add", r#"{"name":"root","password":"x"}"#),
+        ("user/grant", r#"{"user":"root","role":"root"}"#),
+        ("user/add", r#"{"name":"app","password":"x"}"#),
+        ("enable", "{}"),
+    ] {
+        let answer = http::post(&plain, &format!("/v3/auth/{path}"), body);
+        assert!(answer.contains(" 200 OK"), "{path}: {answer}");
+    }
+    for who in ["app", "nobody"] {
+        let refused = ask(&client, "ca.pem", who, &["get", "health"]);
+        assert!(text(&refused.stderr).contains("permission denied"), "{who}: {}", text(&refused.stderr));
+    }
+    for path in ["/health", "/readyz", "/livez"] {
+        assert!(http::get(&metrics, path).contains(" 200 OK"), "{path}");
+    }
+}
+
+#[test]
+fn members_and_clients_speak_tls_and_plain_beside_it() {
+    let dir = TempDir::new("tls");
+    let file = |name: &str| format!("{CERTIFICATES}/{name}");
+    let (clients, plain, peers): (Vec<_>, Vec<_>, Vec<_>) =
+        ((0..3).map(|_| free_address()).collect(), (0..3).map(|_| free_address()).collect(), (0..3).map(|_| free_address()).collect());
+    let cluster = peers.iter().enumerate().map(|(i, peer)| format!("n{i}=https://{peer}")).collect::<Vec<_>>().join(",");
+    let mut nodes = Vec::new();
+    for i in 0..3 {
+        let mut command = concur();
+        command.arg("serve").args(["--name", &format!("n{i}"), "--data-dir", &dir.file(&format!("n{i}")), "--log-segment-bytes", "1MiB"]);
+        command.args(["--listen-client-urls", &format!("https://{},http://{}", clients[i], plain[i])]);
+        command.args([
+            "--advertise-client-urls",
+            &format!("https://{}", clients[i]),
+            "--listen-peer-urls",
+            &format!("https://{}", peers[i]),
+        ]);
+        command.args(["--initial-cluster", &cluster, "--cert-file", &file("server.crt"), "--key-file", &file("server.key")]);
+        command.args(["--trusted-ca-file", &file("ca.pem"), "--client-cert-auth", "--peer-client-cert-auth"]);
+        command.args(["--peer-cert-file", &file("server.crt"), "--peer-key-file", &file("server.key")]);
+        command.args(["--peer-trusted-ca-file", &file("ca.pem"), "--peer-cert-allowed-cn", "server"]);
+        nodes.push(Process::start(&mut command, &dir.join(format!("log{i}"))));
+    }
+    nodes.iter_mut().for_each(Process::wait_until_ready);
+    let run = |arguments: &[&str], endpoint: &str, more: &[&str]| {
+        concur().args(arguments).args(["--endpoints", endpoint, "--timeout", "20s"]).args(more).output().unwrap()
+    };
+    let (ca, cert, key) = (file("ca.pem"), file("client.crt"), file("client.key"));
+    let with = ["--cacert", ca.as_str(), "--cert", cert.as_str(), "--key", key.as_str()];
+    let put = run(&["put", "a", "1"], &clients[0], &with);
+    assert!(put.status.success(), "{}", text(&put.stderr));
+    for endpoint in [&clients[1], &clients[2]] {
+        let got = run(&["get", "a"], &format!("https://{endpoint}"), &with);
+        assert!(text(&got.stdout).contains('1'), "{}", text(&got.stderr));
+    }
+    let native = run(&["put", "b", "2", "-n", "default"], &format!("https://{}", clients[1]), &with);
+    assert!(native.status.success(), "{}", text(&native.stderr));
+    let got = run(&["get", "a"], &plain[0], &[]);
+    assert!(text(&got.stdout).contains('1'), "a plain listener beside the other: {}", text(&got.stderr));
+    let nameless = run(&["get", "a"], &format!("https://{}", clients[0]), &["--cacert", &ca]);
+    assert_eq!(nameless.status.code(), Some(2), "{}", text(&nameless.stdout));
+    let distrusting = run(&["get", "a"], &format!("https://{}", clients[0]), &["--cert", &cert, "--key", &key, "--cacert", &cert]);
+    assert_eq!(distrusting.status.code(), Some(2), "{}", text(&distrusting.stdout));
+    let members = run(&["members"], &clients[0], &with);
+    assert!(text(&members.stdout).contains(&format!("https://{}", clients[0])), "{}", text(&members.stdout));
+}
+
+#[test]
+fn certificates_that_nodes_make_are_enough_to_encrypt() {
+    let dir = TempDir::new("auto-tls");
+    let (client, peer, log) = (free_address(), free_address(), dir.join("log"));
+    let mut command = etcd();
+    command.arg("--data-dir").arg(dir.join("data")).args(["--auto-tls", "--peer-auto-tls"]);
+    command.args(["--listen-client-urls", &format!("https://{client}"), "--advertise-client-urls", &format!("https://{client}")]);
+    command.args(["--listen-peer-urls", &format!("https://{peer}"), "--initial-advertise-peer-urls", &format!("https://{peer}")]);
+    command.args(["--initial-cluster", &format!("default=https://{peer}")]);
+    let mut node = Process::start(&mut command, &log);
+    node.wait_until_ready();
+    let put = concur().args(["put", "a", "1", "--insecure-skip-tls-verify", "--endpoints", &client]).output().unwrap();
+    assert!(put.status.success(), "{}", text(&put.stderr));
+    let made = dir.join("data/tls/clients/cert.pem").display().to_string();
+    let got = concur().args(["get", "a", "--cacert", &made, "--endpoints", &client]).output().unwrap();
+    assert!(text(&got.stdout).contains('1'), "{}", text(&got.stderr));
+}

@@ -1,0 +1,83 @@
+//! Commands that run to completion, and assertions on their output.
+
+use std::ffi::OsStr;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Output};
+
+/// A command that runs `program` under the name `name`, without the variables that would configure Concur or etcd.
+pub fn clean_command(program: impl AsRef<OsStr>, name: &str) -> Command {
+    let mut command = Command::new(program);
+    for (variable, _) in std::env::vars_os() {
+        if ["CONCUR_", "ETCD_", "NOTIFY_SOCKET"].iter().any(|prefix| variable.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(variable);
+        }
+    }
+    command.arg0(name).env("NO_COLOR", "1");
+    command
+}
+
+/// Ways to run a command in a test.
+pub trait CommandExt {
+    /// Runs the command, asserts that it succeeds, and returns its standard output.
+    fn success(&mut self) -> String;
+
+    /// Runs the command with `-o json`, asserts that it succeeds, and parses its output.
+    fn json(&mut self) -> serde_json::Value;
+
+    /// Runs the command and calls [`assert_refused`].
+    fn refused(&mut self, code: i32, fragments: &[&str]);
+
+    /// The same command behind a wrapper that executes its arguments, such as `ip netns exec NAME`.
+    fn wrapped(&self, wrapper: &[&str]) -> Command;
+
+    /// The same command, executed by a shell after `script`, such as `ulimit -v 1000000`.
+    fn after_shell(&self, script: &str) -> Command {
+        self.wrapped(&["sh", "-c", &format!("{script} && exec \"$0\" \"$@\"")])
+    }
+}
+
+impl CommandExt for Command {
+    #[track_caller]
+    fn success(&mut self) -> String {
+        let output = self.output().unwrap();
+        assert!(output.status.success(), "{self:?}: {}\n{}{}", output.status, text(&output.stdout), text(&output.stderr));
+        text(&output.stdout)
+    }
+
+    #[track_caller]
+    fn json(&mut self) -> serde_json::Value {
+        serde_json::from_str(&self.args(["-o", "json"]).success()).unwrap()
+    }
+
+    #[track_caller]
+    fn refused(&mut self, code: i32, fragments: &[&str]) {
+        assert_refused(&self.output().unwrap(), code, fragments);
+    }
+
+    fn wrapped(&self, wrapper: &[&str]) -> Command {
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg(self.get_program()).args(self.get_args());
+        for (name, value) in self.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command
+    }
+}
+
+/// Asserts that a command exited with `code` and wrote each fragment to standard error.
+#[track_caller]
+pub fn assert_refused(output: &Output, code: i32, fragments: &[&str]) {
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{stderr}");
+    for fragment in fragments {
+        assert!(stderr.contains(fragment), "{fragment:?} is not in: {stderr}");
+    }
+}
+
+/// A program's output as text.
+pub fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

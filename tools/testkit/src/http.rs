@@ -1,0 +1,26 @@
+//! Plain HTTP/1.0 requests. Each returns the whole response, with its status line and headers.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+/// Sends a GET request.
+#[track_caller]
+pub fn get(address: &str, path: &str) -> String {
+    exchange(address, &format!("GET {path} HTTP/1.0\r\n\r\n"))
+}
+
+/// Sends a POST request.
+#[track_caller]
+pub fn post(address: &str, path: &str, body: &str) -> String {
+    exchange(address, &format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
+}
+
+#[track_caller]
+fn exchange(address: &str, request: &str) -> String {
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(crate::TIMEOUT)).unwrap();
+    socket.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
+}

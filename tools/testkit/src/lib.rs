@@ -1,0 +1,32 @@
+//! Internal: what Concur's tests need to run real processes.
+//!
+//! A [`Cluster`] starts, kills, pauses and partitions members of Concur or etcd. A [`Process`] is a single server with a log file.
+//! [`free_address`] picks ports without races between processes, and [`wait_for`] and [`wait_until!`] poll a condition with a deadline.
+//! Every helper panics on failure, with the relevant logs in the message.
+//!
+//! The scripts in `tests/compat` get the same ports and launcher from `testkit.py` and `testkit.sh`, next to this crate's manifest.
+
+mod cluster;
+mod command;
+pub mod golden;
+pub mod grpc;
+pub mod http;
+mod network;
+mod ports;
+mod process;
+mod temp_dir;
+mod wait;
+
+pub use cluster::{Cluster, Server};
+pub use command::{CommandExt, assert_refused, clean_command, text};
+pub use network::Network;
+pub use ports::free_address;
+pub use process::Process;
+pub use rustix::process::Signal;
+pub use temp_dir::TempDir;
+pub use wait::{POLL_INTERVAL, TIMEOUT, wait_for};
+
+/// Reads a count or a seed from the environment, or returns `default`.
+pub fn env_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+}

@@ -1,0 +1,74 @@
+//! Loopback ports for servers that bind them later.
+//!
+//! Ports are reserved in blocks. A process owns a block for as long as it has the block's first port bound for UDP, so the kernel
+//! arbitrates between processes and releases the blocks of one that is killed. `testkit.py` follows the same protocol.
+
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+
+/// Below the ephemeral ports (from 32768 on Linux, 49152 elsewhere), so that no outgoing connection takes a reserved port, and above
+/// the fixed ports of `tests/released`.
+const PORTS: Range<u16> = 20_000..32_000;
+const BLOCK_LEN: u16 = 20;
+
+/// Returns a loopback address such as `127.0.0.1:20007`, which stays reserved until this process exits.
+pub fn free_address() -> String {
+    static PROCESS_PORTS: Mutex<PortReservation> = Mutex::new(PortReservation::new());
+    PROCESS_PORTS.lock().unwrap_or_else(PoisonError::into_inner).next_address()
+}
+
+/// Ports that are reserved until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct PortReservation {
+    locks: Vec<UdpSocket>,
+    unused: Range<u16>,
+}
+
+impl PortReservation {
+    pub(crate) const fn new() -> Self {
+        Self { locks: Vec::new(), unused: 0..0 }
+    }
+
+    pub(crate) fn next_address(&mut self) -> String {
+        loop {
+            // Programs that do not use the testkit may listen in a block too.
+            if let Some(port) = self.unused.find(|&port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()) {
+                return format!("127.0.0.1:{port}");
+            }
+            self.reserve_block();
+        }
+    }
+
+    fn reserve_block(&mut self) {
+        let lock = |first| Some((UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?, first));
+        let (lock, first) = PORTS.step_by(BLOCK_LEN.into()).find_map(lock).unwrap_or_else(|| panic!("no port in {PORTS:?} is free"));
+        self.locks.push(lock);
+        self.unused = first..first + BLOCK_LEN;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn concurrent_reservations_share_no_port() {
+        let reserve = || {
+            let mut ports = PortReservation::new();
+            ((0..3 * BLOCK_LEN).map(|_| ports.next_address()).collect::<Vec<_>>(), ports)
+        };
+        let reserved = std::thread::scope(|scope| [(); 4].map(|()| scope.spawn(reserve)).map(|thread| thread.join().unwrap()));
+        let distinct: BTreeSet<_> = reserved.iter().flat_map(|(addresses, _)| addresses).collect();
+        assert_eq!(distinct.len(), 4 * 3 * usize::from(BLOCK_LEN));
+    }
+
+    #[test]
+    fn port_in_use_is_skipped() {
+        let mut ports = PortReservation::new();
+        ports.reserve_block();
+        let listener = ports.unused.clone().find_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()).unwrap();
+        assert_ne!(ports.next_address(), listener.local_addr().unwrap().to_string());
+    }
+}

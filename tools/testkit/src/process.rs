@@ -1,0 +1,121 @@
+//! A server process with a log file.
+
+use crate::wait_for;
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+const TAIL_LINES: usize = 12;
+
+/// A running server. It is killed on drop.
+#[derive(Debug)]
+pub struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    /// Starts a server that appends its standard error to `log`. Its standard input stays open, for `--until-stdin-ends`.
+    pub fn start(command: &mut Command, log: &Path) -> Self {
+        let file = File::options().create(true).append(true).open(log).unwrap();
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(file).spawn();
+        Self { child: child.unwrap_or_else(|error| panic!("{command:?}: {error}")), log: log.into() }
+    }
+
+    /// The process id.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// The whole log, including what earlier processes wrote to the same file.
+    pub fn log(&self) -> String {
+        read_log(&self.log)
+    }
+
+    /// Waits until the log contains `fragment`. Panics if the process exits first.
+    #[track_caller]
+    pub fn wait_for_log(&mut self, fragment: &str) {
+        let log = self.log.clone();
+        let is_logged = || {
+            let status = self.exit_status();
+            let found = self.log().contains(fragment);
+            assert!(found || status.is_none(), "exited with {status:?} before logging {fragment:?}\n{}", self.log());
+            found.then_some(())
+        };
+        wait_for(|| format!("{fragment:?} in the log\n{}", log_tail(&log)), is_logged);
+    }
+
+    /// Waits until the server logs that it serves clients.
+    #[track_caller]
+    pub fn wait_until_ready(&mut self) {
+        self.wait_for_log("ready to serve client requests");
+    }
+
+    /// Sends a signal. Panics if the process has already exited.
+    #[track_caller]
+    pub fn signal(&mut self, signal: Signal) {
+        let status = self.exit_status();
+        assert!(status.is_none(), "exited by itself with {status:?}\n{}", log_tail(&self.log));
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    /// The exit status, if the process has exited.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().unwrap()
+    }
+
+    /// Waits for the process to exit, without closing its standard input.
+    #[track_caller]
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
+        let log = self.log.clone();
+        wait_for(|| format!("the process to exit\n{}", log_tail(&log)), || self.exit_status())
+    }
+
+    /// Sends SIGTERM and asserts that the process exits successfully.
+    #[track_caller]
+    pub fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+        let status = self.wait_for_exit();
+        assert!(status.success(), "{status}\n{}", log_tail(&self.log));
+    }
+}
+
+#[cfg(target_os = "linux")]
+impl Process {
+    /// The resident set size, in MiB.
+    pub fn resident_mib(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.id())).unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
+        kib.unwrap_or_else(|| panic!("the process has exited\n{}", log_tail(&self.log))) >> 10
+    }
+
+    /// The contents of `/proc/PID/task/*/NAME`, for each thread.
+    pub fn thread_files(&self, name: &str) -> Vec<String> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.id())).unwrap();
+        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join(name)).ok()).collect()
+    }
+
+    /// Sets or lifts the limit on file sizes, which emulates a full disk without privileges. The process must ignore SIGXFSZ.
+    pub fn limit_file_size(&self, bytes_max: Option<u64>) {
+        use rustix::process::{Resource, Rlimit, prlimit};
+        prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, Rlimit { current: bytes_max, maximum: None }).unwrap();
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+pub(crate) fn read_log(log: &Path) -> String {
+    crate::text(&std::fs::read(log).unwrap_or_default())
+}
+
+pub(crate) fn log_tail(log: &Path) -> String {
+    let text = read_log(log);
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+}

@@ -1,0 +1,35 @@
+//! Polling with a deadline.
+
+use std::time::{Duration, Instant};
+
+/// The deadline of every wait. It is far longer than anything takes, because test machines are busy.
+pub const TIMEOUT: Duration = Duration::from_secs(180);
+/// The pause between two checks of a condition.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Calls `attempt` until it returns a value. Panics after [`TIMEOUT`], with the text from `describe`.
+#[track_caller]
+pub fn wait_for<T>(describe: impl FnOnce() -> String, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        if let Some(value) = attempt() {
+            return value;
+        }
+        if Instant::now() >= deadline {
+            panic!("timed out waiting for {}", describe());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// In async code, waits until a condition holds. Panics after [`TIMEOUT`], with the logs of the [`Cluster`](crate::Cluster).
+#[macro_export]
+macro_rules! wait_until {
+    ($cluster:expr, $condition:expr) => {{
+        let deadline = ::std::time::Instant::now() + $crate::TIMEOUT;
+        while !$condition {
+            assert!(::std::time::Instant::now() < deadline, "timed out waiting for {}\n{}", stringify!($condition), $cluster.log_tails());
+            ::tokio::time::sleep($crate::POLL_INTERVAL).await;
+        }
+    }};
+}

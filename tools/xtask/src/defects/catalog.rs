@@ -1,0 +1,117 @@
+//! The seeded defects in `tools/defects/*.toml`, and the source changes that they describe.
+
+use super::snippet::Source;
+use crate::shell::{files_below, read_file, root, rust_files};
+use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Area {
+    defect: Vec<Defect>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Defect {
+    pub(super) name: String,
+    pub(super) description: String,
+    pub(super) caught_by: Check,
+    #[serde(rename = "edit")]
+    pub(super) edits: Vec<Edit>,
+}
+
+/// The check that must fail with the defect.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Check {
+    /// Flags of `concur check`.
+    Sweep(String),
+    /// Arguments of `cargo test`.
+    Test(String),
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Edit {
+    #[serde(rename = "crate")]
+    pub(super) package: String,
+    find: String,
+    replace: String,
+}
+
+pub(super) fn load() -> Result<Vec<Defect>> {
+    let (mut defects, mut names) = (Vec::new(), BTreeSet::new());
+    for path in files_below(&root().join("tools/defects"))?.into_iter().filter(|path| path.extension() == Some("toml".as_ref())) {
+        defects.extend(toml::from_str::<Area>(&read_file(&path)?).with_context(|| path.display().to_string())?.defect);
+    }
+    for defect in &defects {
+        ensure!(names.insert(&defect.name), "two defects are named {}", defect.name);
+        let is_plain = !defect.name.is_empty() && defect.name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        ensure!(is_plain, "the defect name {:?} must consist of letters, digits and hyphens", defect.name);
+        ensure!(!defect.edits.is_empty(), "the defect {} has no edit", defect.name);
+    }
+    Ok(defects)
+}
+
+/// The unmodified source files of each package in a tree.
+pub(super) struct Sources {
+    packages: BTreeMap<String, Vec<(PathBuf, Source)>>,
+}
+
+impl Sources {
+    pub(super) fn read(tree: &Path) -> Result<Self> {
+        let mut packages = BTreeMap::new();
+        for entry in std::fs::read_dir(tree.join("crates"))?.chain(std::fs::read_dir(tree.join("examples"))?) {
+            let dir = entry?.path();
+            let Ok(manifest) = std::fs::read_to_string(dir.join("Cargo.toml")) else { continue };
+            let name = manifest.parse::<toml::Table>()?["package"]["name"].as_str().context("a package has a name")?.to_owned();
+            let files = rust_files(&dir.join("src"))?.into_iter().map(|path| Ok((path.clone(), Source::new(read_file(&path)?))));
+            packages.insert(name, files.collect::<Result<_>>()?);
+        }
+        Ok(Self { packages })
+    }
+
+    /// The files that a defect changes, each with its original and its defective text.
+    pub(super) fn apply(&self, defect: &Defect) -> Result<Vec<(&Path, &str, String)>> {
+        let mut edits = Vec::new();
+        for edit in &defect.edits {
+            edits.push((self.locate(edit).with_context(|| format!("defect {}", defect.name))?, &edit.replace));
+        }
+        // From the end of each file, so that the remaining ranges stay valid.
+        edits.sort_by_key(|((path, _, range), _)| std::cmp::Reverse((*path, range.start)));
+        let mut files = Vec::new();
+        for edits in edits.chunk_by(|((a, ..), _), ((b, ..), _)| a == b) {
+            let ((path, original, _), _) = edits[0];
+            let (mut text, mut limit) = (original.to_owned(), original.len());
+            for ((.., range), replacement) in edits {
+                ensure!(range.end <= limit, "defect {}: two edits overlap in {}", defect.name, path.display());
+                // The line break ends a comment at the end of the replacement.
+                text.replace_range(range.clone(), &format!("{}\n", replacement.trim()));
+                limit = range.start;
+            }
+            files.push((path, original, text));
+        }
+        Ok(files)
+    }
+
+    fn locate(&self, edit: &Edit) -> Result<(&Path, &str, Range<usize>)> {
+        let files = self.packages.get(&edit.package).with_context(|| format!("there is no crate {}", edit.package))?;
+        let snippet = Source::new(edit.find.clone());
+        let mut found = Vec::new();
+        for (path, source) in files {
+            found.extend(source.find(&snippet).into_iter().map(|range| (path.as_path(), source.text.as_str(), range)));
+        }
+        if found.len() != 1 {
+            let place = |(path, text, range): &(&Path, &str, Range<usize>)| {
+                format!("\n  at {}:{}", path.display(), text[..range.start].matches('\n').count() + 1)
+            };
+            let places: String = found.iter().map(place).collect();
+            bail!("this snippet must occur once in {}, and occurs {} times:{places}\n{}", edit.package, found.len(), edit.find);
+        }
+        Ok(found.remove(0))
+    }
+}

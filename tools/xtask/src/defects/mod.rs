@@ -1,0 +1,167 @@
+//! Seeded defects: known mistakes are applied to a copy of the sources, one at a time, and the named check must fail.
+//!
+//! All defects share one copy and one incremental build, in `target/defects`. `tools/defects/README.md` describes the format.
+
+mod catalog;
+mod snippet;
+
+use crate::shell::{CommandExt, files_below, line, repository_files, root, target, write_if_changed};
+use anyhow::{Context, Result, bail, ensure};
+use catalog::{Check, Defect, Sources};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+/// A defect that makes its check hang counts as not caught.
+const CHECK_TIMEOUT: &str = "30m";
+
+/// The gate's step: every snippet occurs exactly once in its crate.
+pub(crate) fn check_snippets() -> Result<()> {
+    let (defects, sources) = (catalog::load()?, Sources::read(&root())?);
+    let errors: Vec<String> = defects.iter().filter_map(|defect| sources.apply(defect).err()).map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}\nupdate these defects in tools/defects", errors.join("\n"));
+    println!("{} defects apply", defects.len());
+    Ok(())
+}
+
+/// Runs the defects whose name contains `only`, or all. With `resume`, skips those that were caught since the last run without it.
+pub(crate) fn run(only: Option<&str>, seeds: u64, resume: bool) -> Result<()> {
+    let mut defects = catalog::load()?;
+    defects.retain(|defect| defect.name.contains(only.unwrap_or_default()));
+    ensure!(!defects.is_empty(), "no defect's name contains {:?}", only.unwrap_or_default());
+    // Consecutive defects in one crate rebuild the least.
+    defects.sort_by_key(|defect| (defect.edits[0].package.clone(), matches!(defect.caught_by, Check::Test(_))));
+
+    std::fs::create_dir_all(target("defects/logs"))?;
+    let lock = File::create(target("defects/lock"))?;
+    lock.try_lock().context("another run of the defects uses target/defects")?;
+    copy_sources()?;
+    let sources = Sources::read(&tree())?;
+    defects.iter().try_for_each(|defect| sources.apply(defect).map(drop))?;
+
+    let journal_path = target("defects/caught.txt");
+    let journal = std::fs::read_to_string(&journal_path).unwrap_or_default();
+    let was_caught = |defect: &Defect| journal.lines().any(|line| line.starts_with(&journal_key(defect)));
+    let (resumed, pending): (Vec<_>, Vec<_>) = defects.iter().partition(|defect| resume && was_caught(defect));
+    // A run of some defects leaves the results of the others for a later `--resume`.
+    let is_kept = |line: &&str| pending.iter().all(|defect| line.split(' ').next() != Some(&defect.name));
+    std::fs::write(&journal_path, journal.split_inclusive('\n').filter(is_kept).collect::<String>())?;
+    let mut journal = File::options().append(true).open(&journal_path)?;
+    if resume {
+        println!("{} defects were caught before, {} remain", resumed.len(), pending.len());
+    }
+
+    check_baseline(&pending)?;
+    let mut missed = Vec::new();
+    for (number, defect) in pending.iter().enumerate() {
+        let start = Instant::now();
+        let result = try_defect(defect, &sources, seeds)?;
+        let text = result.as_ref().map_or_else(|why| format!("NOT CAUGHT: {why}"), |check| format!("caught by {check}"));
+        println!("{}/{} {}: {text} ({} s)", number + 1, pending.len(), defect.name, start.elapsed().as_secs());
+        match result {
+            Ok(check) => writeln!(journal, "{} {check}", journal_key(defect))?,
+            Err(_) => missed.push(format!("{}: {} ({})", defect.name, defect.description, log_path(defect).display())),
+        }
+    }
+    println!("{} passed, {} failed", defects.len() - missed.len(), missed.len());
+    ensure!(missed.is_empty(), "these defects were not caught:\n  {}", missed.join("\n  "));
+    Ok(())
+}
+
+fn tree() -> PathBuf {
+    target("defects/tree")
+}
+
+fn log_path(defect: &Defect) -> PathBuf {
+    target(&format!("defects/logs/{}.log", defect.name))
+}
+
+/// Identifies a defect's definition, so that `--resume` repeats a defect that was edited.
+fn journal_key(defect: &Defect) -> String {
+    let mut hasher = DefaultHasher::new();
+    format!("{:?}", (&defect.caught_by, &defect.edits)).hash(&mut hasher);
+    format!("{} {:016x}", defect.name, hasher.finish())
+}
+
+/// Makes the copy equal to the work tree. This also removes a defect that an interrupted run left in it.
+fn copy_sources() -> Result<()> {
+    let files: BTreeSet<PathBuf> = repository_files()?.into_iter().collect();
+    for file in &files {
+        write_if_changed(&tree().join(file), &std::fs::read(root().join(file))?)?;
+    }
+    for path in files_below(&tree())? {
+        if !files.contains(path.strip_prefix(tree())?) {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// A test that fails anyway, or a filter that matches nothing, would say nothing about a defect.
+fn check_baseline(defects: &[&Defect]) -> Result<()> {
+    let tests = defects.iter().filter_map(|defect| if let Check::Test(arguments) = &defect.caught_by { Some(arguments) } else { None });
+    let tests: BTreeSet<&String> = tests.collect();
+    if !tests.is_empty() {
+        println!("running {} tests without their defects", tests.len());
+    }
+    for arguments in tests {
+        let (code, output) = cargo(&format!("test {arguments}")).capture()?;
+        ensure!(code == Some(0), "`cargo test {arguments}` fails without a defect:\n{output}");
+        let has_passed_tests = output.lines().any(|line| line.starts_with("test ") && line.ends_with(" ... ok"));
+        ensure!(has_passed_tests, "`cargo test {arguments}` matches no test");
+    }
+    Ok(())
+}
+
+/// Returns the check that caught the defect, or the reason why none did.
+fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<String, String>> {
+    let files = sources.apply(defect)?;
+    files.iter().try_for_each(|(path, _, defective)| std::fs::write(path, defective))?;
+    let mut check = match &defect.caught_by {
+        Check::Sweep(flags) => cargo(&format!("run -q -p concur-sim --example check -- {flags} --seeds {seeds} --first-violation")),
+        Check::Test(arguments) => cargo(&format!("test {arguments}")),
+    };
+    let (code, output) = check.capture()?;
+    files.iter().try_for_each(|(path, original, _)| std::fs::write(path, original))?;
+    std::fs::write(log_path(defect), &output)?;
+    if code.is_none() {
+        bail!("the check of {} was killed", defect.name);
+    }
+    Ok(verdict(code, &output))
+}
+
+fn verdict(code: Option<i32>, output: &str) -> Result<String, String> {
+    let violation = output.lines().find_map(|line| line.strip_prefix("violated: "));
+    let failed_test = output.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+    match (code, violation, failed_test) {
+        (Some(1), Some(check), _) | (Some(101), _, Some(check)) => Ok(check.to_owned()),
+        (Some(0), ..) => Err("the check passed".into()),
+        (Some(124), ..) => Err(format!("the check did not end within {CHECK_TIMEOUT}")),
+        _ if output.contains("could not compile") => Err("it does not compile".into()),
+        _ => Err("the check ended without a verdict".into()),
+    }
+}
+
+fn cargo(arguments: &str) -> Command {
+    let mut command = line(&format!("timeout --foreground {CHECK_TIMEOUT} cargo {arguments}"));
+    command.current_dir(tree()).env("CARGO_TARGET_DIR", target("defects/build")).env("CARGO_INCREMENTAL", "1");
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_violation_or_a_failed_test_catches_a_defect() {
+        assert_eq!(verdict(Some(1), "violated: agreement at seed 3\ndetails").unwrap(), "agreement at seed 3");
+        assert_eq!(verdict(Some(101), "test a::b ... ok\ntest a::c ... FAILED").unwrap(), "a::c");
+        assert!(verdict(Some(0), "valid: 100 seeds").is_err());
+        assert!(verdict(Some(2), "unknown: out of budget at seed 3").is_err());
+        assert_eq!(verdict(Some(101), "error: could not compile `concur-kv`").unwrap_err(), "it does not compile");
+    }
+}

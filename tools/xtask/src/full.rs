@@ -1,0 +1,246 @@
+//! `cargo xtask full`: the checks that are too slow for the gate or need root, in named parts.
+
+use crate::gate::{fuzzer, system_tests};
+use crate::shell::{CommandExt, Summary, command, files_below, line, run_parallel, script, target};
+use crate::{UsageError, api, defects, released, targets, tools};
+use anyhow::{Context, Result, ensure};
+
+struct Part {
+    name: &'static str,
+    /// What the count counts, its default, and its value with `--quick`.
+    count: Option<(&'static str, u64, u64)>,
+    run: fn(&Options) -> Result<()>,
+}
+
+#[rustfmt::skip]
+const PARTS: [Part; 13] = [
+    Part { name: "api", count: None, run: check_api },
+    Part { name: "targets", count: None, run: |_| targets::check() },
+    Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: browser },
+    Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: crash },
+    Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: partition },
+    Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: power },
+    Part { name: "upgrade", count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: upgrade },
+    Part { name: "etcd", count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: etcd },
+    Part { name: "search", count: Some(("states per partial search", 200_000, 10_000)), run: search },
+    Part { name: "sweep", count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: sweep },
+    Part { name: "defects", count: Some(("seeds per defect at most", 10_000, 10_000)), run: seeded_defects },
+    Part { name: "bench", count: Some(("paired rounds", 3, 1)), run: bench },
+    Part { name: "packages", count: None, run: packages },
+];
+
+#[derive(Debug, Default, Clone, PartialEq)]
+struct Options {
+    count: u64,
+    quick: bool,
+    resume: bool,
+    only: Option<String>,
+}
+
+pub(crate) fn describe_parts() -> String {
+    let describe = |part: &Part| match part.count {
+        Some((unit, default, quick)) if default != quick => format!("  {:<11}{unit}: {default} (--quick: {quick})\n", part.name),
+        Some((unit, default, _)) => format!("  {:<11}{unit}: {default}\n", part.name),
+        None => format!("  {}\n", part.name),
+    };
+    format!("parts, with their counts:\n{}", PARTS.iter().map(describe).collect::<String>())
+}
+
+/// Runs the parts. A failure does not stop the later ones.
+pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+    let mut summary = Summary::default();
+    for (part, options) in parse(arguments).map_err(UsageError)? {
+        summary.run(part.name, || (part.run)(&options));
+    }
+    summary.finish("full")
+}
+
+fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
+    let (mut options, mut chosen, mut arguments) = (Options::default(), Vec::new(), arguments.iter());
+    while let Some(&argument) = arguments.next() {
+        match argument {
+            "--quick" => options.quick = true,
+            "--resume" => options.resume = true,
+            "--only" => options.only = Some((*arguments.next().ok_or("--only needs a part of a defect's name")?).to_owned()),
+            _ => chosen.push(parse_part(argument)?),
+        }
+    }
+    if chosen.is_empty() {
+        chosen = PARTS.iter().map(|part| (part, None)).collect();
+    }
+    if (options.resume || options.only.is_some()) && chosen.iter().all(|(part, _)| part.name != "defects") {
+        return Err("--resume and --only apply only to the part `defects`".into());
+    }
+    let default_count = |part: &Part| part.count.map_or(0, |(_, default, quick)| if options.quick { quick } else { default });
+    Ok(chosen.into_iter().map(|(part, count)| (part, Options { count: count.unwrap_or(default_count(part)), ..options.clone() })).collect())
+}
+
+fn parse_part(argument: &str) -> Result<(&'static Part, Option<u64>), String> {
+    let (name, count) = argument.split_once('=').map_or((argument, None), |(name, count)| (name, Some(count)));
+    let part = PARTS.iter().find(|part| part.name == name).ok_or_else(|| format!("unknown part or flag `{name}`"))?;
+    match count.map(str::parse::<u64>) {
+        None => Ok((part, None)),
+        Some(_) if part.count.is_none() => Err(format!("the part `{name}` takes no count")),
+        Some(Ok(count)) if count > 0 => Ok((part, Some(count))),
+        Some(_) => Err(format!("`{argument}`: the count must be a positive integer")),
+    }
+}
+
+/// The first seed of a randomised part. It is fixed unless `CONCUR_SEED` chooses another.
+fn first_seed(default: u64) -> Result<u64> {
+    std::env::var("CONCUR_SEED").map_or(Ok(default), |seed| seed.parse().with_context(|| format!("CONCUR_SEED={seed} is not a number")))
+}
+
+fn check_api(_: &Options) -> Result<()> {
+    api::check()?;
+    released::check_programs()
+}
+
+fn browser(options: &Options) -> Result<()> {
+    tools::require(&["chromium", "python3"])?;
+    let dir = target("lab");
+    command(tools::concur()?).args(["lab", "--seeds", &options.count.to_string(), "--dir"]).arg(&dir).run()?;
+    script("tests/browser/check_page.py").arg(dir.join("report.html")).arg("--shots").arg(dir.join("screenshots")).run()?;
+    println!("screenshots are in {}", dir.join("screenshots").display());
+    Ok(())
+}
+
+fn crash(options: &Options) -> Result<()> {
+    let mut tests = system_tests("crashes:: --nocapture --test-threads 3");
+    tests.env("CONCUR_KILL_ROUNDS", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()
+}
+
+fn partition(options: &Options) -> Result<()> {
+    ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
+    tools::require(&["ip"])?;
+    let mut tests = system_tests("partitions:: --ignored --nocapture --test-threads 3");
+    tests.env("CONCUR_PARTITION_ROUNDS", options.count.to_string()).env("CONCUR_PARTITION_SEED", first_seed(1)?.to_string()).run()
+}
+
+fn power(options: &Options) -> Result<()> {
+    ensure!(tools::is_root()?, "this part needs root, to mount file systems");
+    tools::require(&["mkfs.ext4", "python3"])?;
+    script("tests/power/power_loss.py").arg(tools::concur()?).arg(options.count.to_string()).run()?;
+    system_tests("group_threads:: --ignored").run()
+}
+
+fn upgrade(options: &Options) -> Result<()> {
+    tools::require(&["etcdctl", "python3"])?;
+    let (new, strategies, mut upgrades) = (tools::concur()?, tools::strategies()?, Vec::new());
+    for commit in released::commits()? {
+        let old = released::build_program(&commit)?;
+        for strategy in strategies.iter().cycle().take(options.count.try_into()?) {
+            let mut upgrade = script("tests/released/upgrade.py");
+            upgrade.arg(&old).arg(&new).arg(strategy);
+            upgrades.push(upgrade);
+        }
+    }
+    run_parallel(2, upgrades)
+}
+
+fn etcd(options: &Options) -> Result<()> {
+    tools::require(&["curl", "etcdctl", "mvn", "npm", "openssl", "protoc"])?;
+    tools::require_venv()?;
+    let (concur, current, debian) = (tools::concur()?, tools::current_etcd()?, tools::debian_etcd()?);
+    let mut suites = ["gateway.sh", "snapshots.py", "etcdctl.sh", "clients/run.sh"].map(|name| script(&format!("tests/compat/{name}")));
+    suites[0].arg(target("debug/etcd"));
+    suites[1].arg(&concur).arg(&current).arg(&debian);
+    suites[2].arg(&concur).arg("raft").args(["etcdctl-3.5.0", "etcdctl"].map(|name| current.join(name)));
+    suites[3].arg(&concur).arg("raft");
+    run_parallel(2, suites.into())?;
+
+    // The tests of etcd's changes and limits must hold for etcd itself.
+    let current = current.join("etcd");
+    line("cargo test --locked -q --package concur-server --test integration -- changes:: limits::")
+        .env("CONCUR_TEST_ETCD", &current)
+        .run()?;
+
+    let runs = [(&current, "raft", 1), (&current, "multipaxos", 3), (&current, "mencius", 3), (&debian, "raft", 3)];
+    for ((etcd, strategy, members), seed) in runs.into_iter().zip(first_seed(31_313)?..) {
+        fuzzer(etcd, strategy, members, seed)?.args(["--time", &format!("{}s", options.count)]).run()?;
+    }
+    Ok(())
+}
+
+fn search(options: &Options) -> Result<()> {
+    let mut tests = line("cargo test --locked -q --package concur-decision --test integration -- explore:: --include-ignored --nocapture");
+    tests.env("EXPLORE_STATES_MAX", options.count.to_string()).run()
+}
+
+fn sweep(options: &Options) -> Result<()> {
+    line("cargo build --locked -q --profile sweep --package concur-sim --example check").run()?;
+    let (strategies, first, seeds) = (tools::strategies()?, first_seed(1_000_000)?.to_string(), options.count.to_string());
+    for replicas in ["3", "5"] {
+        for strategy in &strategies {
+            let arguments = ["--strategy", strategy, "--replicas", replicas, "--first", &first, "--seeds", &seeds];
+            command(target("sweep/examples/check")).args(arguments).run()?;
+        }
+    }
+    Ok(())
+}
+
+fn seeded_defects(options: &Options) -> Result<()> {
+    defects::run(options.only.as_deref(), options.count, options.resume)
+}
+
+/// Shows speed and size beside etcd. No figure is asserted.
+fn bench(options: &Options) -> Result<()> {
+    let etcd = tools::current_etcd()?.join("etcd");
+    line("cargo build --locked -q --release").run()?;
+    let compare = format!("compare --rounds {} -c 1,64 -d 1s --warm-up 300ms --no-syncs", options.count);
+    for arguments in [&compare, "large --keys 50000 --reads 5000"] {
+        command(target("release/concur"))
+            .arg("bench")
+            .args(arguments.split(' '))
+            .arg("--dir")
+            .arg(target(""))
+            .arg("--etcd")
+            .arg(&etcd)
+            .run()?;
+    }
+    Ok(())
+}
+
+/// Builds the packages and runs the demo from each of them. `--quick` packages the release profile instead of `dist`.
+fn packages(options: &Options) -> Result<()> {
+    tools::require(&["dpkg-deb"])?;
+    script("packaging/build").env("CONCUR_PROFILE", if options.quick { "release" } else { "dist" }).run()?;
+    let unpacked = target("dist/unpacked");
+    let unpack = "rm -rf unpacked && mkdir unpacked && tar -xzf concur-*.tar.gz -C unpacked && dpkg-deb -x concur_*.deb unpacked/deb";
+    command("sh").args(["-c", unpack]).current_dir(target("dist")).run()?;
+    let mut programs: Vec<_> = files_below(&unpacked)?.into_iter().filter(|path| path.ends_with("bin/concur")).collect();
+    ensure!(programs.len() == 2, "expected one program in the archive and one in the Debian package: {programs:?}");
+    programs.push(target("dist/container/concur"));
+    programs.iter().try_for_each(|program| command(program).args(["demo", "--once"]).run())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counts(arguments: &[&str]) -> Result<Vec<(&'static str, u64)>, String> {
+        Ok(parse(arguments)?.into_iter().map(|(part, options)| (part.name, options.count)).collect())
+    }
+
+    #[test]
+    fn explicit_count_overrides_quick() {
+        assert_eq!(counts(&["sweep=7", "power", "--quick"]).unwrap(), [("sweep", 7), ("power", 2)]);
+        assert_eq!(counts(&["power"]).unwrap(), [("power", 5)]);
+        assert_eq!(counts(&[]).unwrap().len(), PARTS.len());
+    }
+
+    #[test]
+    fn invalid_arguments_are_refused() {
+        for arguments in [&["swep"][..], &["sweep=0"], &["sweep=many"], &["api=3"], &["sweep", "--resume"], &["defects", "--only"]] {
+            assert!(counts(arguments).is_err(), "{arguments:?}");
+        }
+    }
+
+    #[test]
+    fn contributing_page_lists_every_part() {
+        let page = crate::shell::read_file(&crate::shell::root().join("CONTRIBUTING.md")).unwrap();
+        for part in &PARTS {
+            assert!(page.contains(&format!("\n| `{}` |", part.name)), "{}", part.name);
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! `cargo xtask ci`: the checks that every change must pass. All steps that run code share one build, that of `cargo test`.
+
+use crate::shell::{CommandExt, Summary, command, line, repository_files, root, run_parallel, script, target};
+use crate::{UsageError, defects, shared_build, tools};
+use anyhow::{Result, ensure};
+use std::path::PathBuf;
+use std::process::Command;
+
+const SEEDS: &str = "100";
+
+type Step = (&'static str, fn() -> Result<()>);
+
+/// Quick steps come first.
+const STEPS: [Step; 15] = [
+    ("format", format),
+    ("scripts", lint_scripts),
+    ("defects", defects::check_snippets),
+    ("features", shared_build::check),
+    ("clippy", clippy),
+    ("docs", docs),
+    ("generated", || protogen("test").run()),
+    ("build", || line("cargo test --locked --workspace --no-run -q").run()),
+    ("test", || line("cargo test --workspace").run()),
+    ("examples", examples),
+    ("demo", demo),
+    ("sweep", sweep),
+    ("released", || system_tests("released_data::").arg("--ignored").run()),
+    ("etcdctl", etcdctl),
+    ("differential", differential),
+];
+
+pub(crate) fn step_names() -> String {
+    STEPS.map(|(name, _)| name).join(" ")
+}
+
+/// Runs the named steps, or all, until one fails.
+pub(crate) fn run(names: &[&str]) -> Result<()> {
+    if let Some(unknown) = names.iter().find(|name| STEPS.iter().all(|(step, _)| step != *name)) {
+        return Err(UsageError(format!("unknown step `{unknown}`")).into());
+    }
+    let mut summary = Summary::default();
+    for (name, step) in STEPS.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name)) {
+        if !summary.run(name, step) {
+            break;
+        }
+    }
+    summary.finish("ci")
+}
+
+/// Rewrites generated code first, because the programs whose output is recorded are built from it.
+pub(crate) fn bless() -> Result<()> {
+    protogen("test").env("CONCUR_TEST_WRITE", "1").run()?;
+    let mut golden_tests = line("cargo test -q --package concur --package concur-cli --package concur-server --test integration golden");
+    golden_tests.env("CONCUR_TEST_WRITE", "1").run()?;
+    println!("review the changes with `git diff`");
+    Ok(())
+}
+
+/// The system tests that match a filter. Further arguments go to the test harness.
+pub(crate) fn system_tests(filter: &str) -> Command {
+    line(&format!("cargo test --locked -q --workspace --test system -- {filter}"))
+}
+
+/// A Cargo command for the code generator, which is a workspace of its own.
+fn protogen(subcommand: &str) -> Command {
+    let mut command = line(&format!("cargo {subcommand} --locked -q --manifest-path tools/protogen/Cargo.toml"));
+    command.arg("--target-dir").arg(target(""));
+    command
+}
+
+fn format() -> Result<()> {
+    line("cargo fmt --all --check").run()?;
+    line("cargo fmt --check --manifest-path tools/protogen/Cargo.toml").run()
+}
+
+fn lint_scripts() -> Result<()> {
+    let with_interpreter = |names: &[&str], extension: &str| -> Result<Vec<PathBuf>> {
+        let matches = |path: &PathBuf| {
+            let contents = std::fs::read(root().join(path)).unwrap_or_default();
+            let first_line = String::from_utf8_lossy(contents.split(|&byte| byte == b'\n').next().unwrap_or_default()).into_owned();
+            let interpreter = first_line.strip_prefix("#!").and_then(|line| line.split([' ', '/']).find(|word| names.contains(word)));
+            interpreter.is_some() || path.extension() == Some(extension.as_ref())
+        };
+        Ok(repository_files()?.into_iter().filter(matches).collect())
+    };
+    let (shell, python) = (with_interpreter(&["sh", "bash"], "sh")?, with_interpreter(&["python3"], "py")?);
+    tools::require(&["shellcheck"])?;
+    line("shellcheck --external-sources").args(&shell).run()?;
+    command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python).run()?;
+    println!("{} shell and {} Python scripts", shell.len(), python.len());
+    Ok(())
+}
+
+fn clippy() -> Result<()> {
+    line("cargo clippy --locked -q --workspace --all-targets -- -D warnings").run()?;
+    protogen("clippy").args(["--all-targets", "--", "-D", "warnings"]).run()
+}
+
+fn docs() -> Result<()> {
+    line("cargo doc --locked -q --workspace --no-deps").env("RUSTDOCFLAGS", "-D warnings").run()
+}
+
+/// Runs every example of the crates that users embed.
+fn examples() -> Result<()> {
+    line("cargo build --locked -q --workspace --examples").run()?;
+    let is_example = |path: &PathBuf| ["crates/concur/examples", "crates/concur-client/examples"].iter().any(|dir| path.starts_with(dir));
+    let run = |path: PathBuf| {
+        let mut example = line("timeout 300");
+        example.arg(target("debug/examples").join(path.file_stem().unwrap_or_default()));
+        example
+    };
+    let examples: Vec<Command> = repository_files()?.into_iter().filter(is_example).map(run).collect();
+    ensure!(!examples.is_empty(), "no examples were found");
+    run_parallel(3, examples)
+}
+
+fn demo() -> Result<()> {
+    let concur = tools::concur()?;
+    tools::strategies()?.iter().try_for_each(|strategy| command(&concur).args(["demo", "--once", "--strategy", strategy]).run())
+}
+
+fn sweep() -> Result<()> {
+    let concur = tools::concur()?;
+    tools::strategies()?.iter().try_for_each(|strategy| command(&concur).args(["check", "--strategy", strategy, "--seeds", SEEDS]).run())
+}
+
+fn etcdctl() -> Result<()> {
+    tools::require(&["etcdctl", "python3"])?;
+    let concur = tools::concur()?;
+    let suite = |strategy: &String| {
+        let mut suite = script("tests/compat/etcdctl.sh");
+        suite.arg(&concur).arg(strategy);
+        suite
+    };
+    run_parallel(3, tools::strategies()?.iter().map(suite).collect())
+}
+
+fn differential() -> Result<()> {
+    fuzzer(&tools::debian_etcd()?, "raft", 3, 31_316)?.args(["--calls", "4000"]).run()
+}
+
+/// The differential fuzzer, which sends the same random calls to `etcd` and to Concur.
+pub(crate) fn fuzzer(etcd: &std::path::Path, strategy: &str, members: usize, seed: u64) -> Result<Command> {
+    let mut fuzzer = command(target("debug/concur-fuzz"));
+    fuzzer.arg("--etcd").arg(etcd).arg("--concur").arg(tools::concur()?);
+    fuzzer.args(["--strategy", strategy, "--members", &members.to_string(), "--seed", &seed.to_string()]);
+    // Syncs are free in memory, so that far more calls are compared.
+    if std::path::Path::new("/dev/shm").is_dir() {
+        fuzzer.args(["--scratch", "/dev/shm"]);
+    }
+    Ok(fuzzer)
+}

@@ -1,0 +1,73 @@
+//! Internal: `cargo xtask`, the entry point of every check. CONTRIBUTING.md says which check a change needs.
+
+mod api;
+mod defects;
+mod full;
+mod gate;
+#[cfg(test)]
+mod layers;
+mod released;
+mod shared_build;
+mod shell;
+mod targets;
+mod tools;
+
+use anyhow::Result;
+use std::process::ExitCode;
+
+const USAGE: &str = "\
+usage: cargo xtask COMMAND
+
+  ci [STEP...]             the gate that every change must pass, or some of its steps
+  full [PART[=COUNT]...]   the long checks; all parts if none is named
+      --quick              use reduced counts
+      --resume             defects: skip those that the previous run caught
+      --only TEXT          defects: run only those whose name contains TEXT
+  bless                    rewrite golden files and generated code
+  api-listing COMMIT       record the public API of a released commit in tests/released/api
+";
+
+/// The command line is wrong.
+#[derive(Debug)]
+struct UsageError(String);
+
+impl std::fmt::Display for UsageError {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for UsageError {}
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
+    match run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is::<UsageError>() => {
+            eprintln!("error: {error}\n\n{}", help());
+            ExitCode::from(64)
+        }
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(arguments: &[&str]) -> Result<()> {
+    match arguments {
+        _ if matches!(arguments, [] | ["help"]) || arguments.iter().any(|argument| matches!(*argument, "-h" | "--help")) => {
+            print!("{}", help());
+            Ok(())
+        }
+        ["ci", steps @ ..] => gate::run(steps),
+        ["full", arguments @ ..] => full::run(arguments),
+        ["bless"] => gate::bless(),
+        ["api-listing", commit] => api::write_listing(commit),
+        _ => Err(UsageError(format!("unknown command `{}`", arguments.join(" "))).into()),
+    }
+}
+
+fn help() -> String {
+    format!("{USAGE}\nsteps: {}\n\n{}", gate::step_names(), full::describe_parts())
+}

@@ -1,0 +1,111 @@
+//! Released commits: their programs for upgrade tests, and the code that their users wrote.
+
+use crate::api::PUBLIC_CRATES;
+use crate::shell::{CommandExt, command, line, root, rust_files, target, write_if_changed};
+use anyhow::{Context, Result};
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+/// The release whose own examples and tests stand in for its users' programs.
+const PROGRAMS_COMMIT: &str = "0458f46";
+/// The files of that commit that use nothing but the public API.
+const EXAMPLE_DIRS: [&str; 4] = ["concur/examples", "concur-client/examples", "concur-viz/examples", "concur-example-viewstamped/examples"];
+const TEST_FILES: [&str; 9] = [
+    "concur/tests/run.rs",
+    "concur-client/tests/auth.rs",
+    "concur-client/tests/cache.rs",
+    "concur-client/tests/cluster.rs",
+    "concur-client/tests/levels.rs",
+    "concur-lab/tests/closed_forms.rs",
+    "concur-lab/tests/fears.rs",
+    "concur-lab/tests/levels.rs",
+    "concur-example-viewstamped/tests/examination.rs",
+];
+
+/// The released commits: those with a directory in `tests/released/data`.
+pub(crate) fn commits() -> Result<Vec<String>> {
+    let entries = std::fs::read_dir(root().join("tests/released/data"))?;
+    let mut commits = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<Result<Vec<_>>>()?;
+    commits.sort();
+    Ok(commits)
+}
+
+/// Extracts a commit's sources. Their modification times are now, so Cargo never mistakes another commit's build for theirs.
+pub(crate) fn checkout(commit: &str) -> Result<PathBuf> {
+    let (tree, archive) = (target(&format!("released/{commit}/tree")), target("released/archive.tar"));
+    std::fs::create_dir_all(target("released"))?;
+    let archived = line("git archive --output").arg(&archive).args(["--end-of-options", commit]).run();
+    archived.with_context(|| format!("commit {commit} is not in this clone; in a shallow clone, run `git fetch --unshallow`"))?;
+    std::fs::create_dir_all(&tree)?;
+    line("tar -xmf").arg(&archive).current_dir(&tree).run()?;
+    Ok(tree)
+}
+
+/// The build directory that all released commits share.
+pub(crate) fn build_dir() -> PathBuf {
+    target("released/build")
+}
+
+/// Builds a released commit's `concur` once, and returns its path.
+pub(crate) fn build_program(commit: &str) -> Result<PathBuf> {
+    let program = target(&format!("released/{commit}/concur"));
+    if !program.exists() {
+        println!("building commit {commit}");
+        let tree = checkout(commit)?;
+        // Without the commit's own profiles nothing is optimised, which builds in a third of the time.
+        let mut manifest: toml::Table = crate::shell::read_file(&tree.join("Cargo.toml"))?.parse()?;
+        manifest.remove("profile");
+        std::fs::write(tree.join("Cargo.toml"), manifest.to_string())?;
+        let mut build =
+            line("cargo build --locked -q --bin concur --config profile.dev.debug=false --config profile.dev.incremental=false");
+        build.arg("--target-dir").arg(build_dir()).current_dir(tree).run()?;
+        std::fs::rename(build_dir().join("debug/concur"), &program)?;
+    }
+    Ok(program)
+}
+
+/// Builds code that was written against released commits with today's crates, and runs some of it.
+pub(crate) fn check_programs() -> Result<()> {
+    let package = target("released/programs");
+    write_if_changed(&package.join("Cargo.toml"), programs_manifest(&checkout(PROGRAMS_COMMIT)?.join("crates"))?.as_bytes())?;
+    std::fs::copy(root().join("Cargo.lock"), package.join("Cargo.lock"))?;
+    let steps = ["build --all-targets", "run --bin program-1435709", "run --example embedded_store", "run --example change_members"];
+    for step in steps {
+        let mut cargo = command("cargo");
+        cargo.args(step.split(' ')).arg("-q").arg("--target-dir").arg(target("api"));
+        // Old names may be deprecated.
+        cargo.env("RUSTFLAGS", "--cap-lints allow").current_dir(&package).run()?;
+    }
+    Ok(())
+}
+
+fn programs_manifest(old_crates: &Path) -> Result<String> {
+    let quoted = |path: PathBuf| toml::Value::from(path.display().to_string());
+    // The package is named for the example protocol, which its examples and tests import.
+    let mut manifest = "[package]\nname = \"concur-example-viewstamped\"\nversion = \"0.1.0\"\nedition = \"2024\"\n".to_owned();
+    writeln!(manifest, "[workspace]\n[profile.dev]\ndebug = false")?;
+    writeln!(manifest, "[lib]\npath = {}", quoted(old_crates.join("concur-example-viewstamped/src/lib.rs")))?;
+    writeln!(manifest, "[[bin]]\nname = \"program-1435709\"\npath = {}", quoted(root().join("tests/released/program-1435709/main.rs")))?;
+    for dir in EXAMPLE_DIRS {
+        for file in rust_files(&old_crates.join(dir))? {
+            let name = file.file_stem().unwrap_or_default().display().to_string();
+            writeln!(manifest, "[[example]]\nname = \"{name}\"\npath = {}", quoted(file))?;
+        }
+    }
+    for (number, file) in TEST_FILES.into_iter().enumerate() {
+        writeln!(manifest, "[[test]]\nname = \"test{number}\"\npath = {}", quoted(old_crates.join(file)))?;
+    }
+    writeln!(manifest, "[dependencies]")?;
+    for name in PUBLIC_CRATES {
+        writeln!(manifest, "{name} = {{ path = {} }}", quoted(root().join("crates").join(name)))?;
+    }
+    Ok(manifest
+        + r#"bytes = "1"
+mimalloc = "0.1"
+serde = { version = "1", features = ["derive"] }
+serde_json = "1"
+tokio = { version = "1", features = ["full"] }
+tokio-stream = "0.1"
+tonic = { version = "0.14", default-features = false, features = ["codegen", "channel"] }
+"#)
+}

@@ -1,0 +1,37 @@
+//! Checks that the everyday Cargo commands share one build.
+//!
+//! Cargo chooses a dependency's features from the packages that a command selects. If `cargo run` or `cargo test -p CRATE` gets other
+//! features than `cargo test --workspace`, that dependency and everything above it is compiled a second time.
+
+use crate::shell::{CommandExt, line};
+use anyhow::{Result, ensure};
+use std::collections::BTreeSet;
+
+/// Everyday commands, each with the flags of `cargo tree` that select the same packages.
+const COMMANDS: [(&str, &str); 4] = [
+    ("cargo run", "--edges normal,build"),
+    ("cargo test -p concur-decision", "-p concur-decision"),
+    ("cargo test -p concur-server", "-p concur-server"),
+    ("cargo test -p concur-system-tests", "-p concur-system-tests"),
+];
+
+pub(crate) fn check() -> Result<()> {
+    let workspace = features("--workspace")?;
+    for (command, selection) in COMMANDS {
+        let different: Vec<String> = features(selection)?.difference(&workspace).cloned().collect();
+        ensure!(
+            different.is_empty(),
+            "`{command}` would rebuild these with other features than `cargo test --workspace`:\n  {}\n\
+             Find the difference with `cargo tree --workspace -e features -i CRATE`. For tests, tools/testkit/Cargo.toml can make it up.",
+            different.join("\n  ")
+        );
+    }
+    println!("{} commands share the build of `cargo test --workspace`", COMMANDS.len());
+    Ok(())
+}
+
+/// Each selected package with its features.
+fn features(selection: &str) -> Result<BTreeSet<String>> {
+    let tree = line(&format!("cargo tree --locked -q --prefix none {selection}")).args(["--format", "{p} {f}"]).read()?;
+    Ok(tree.lines().filter(|line| !line.is_empty()).map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
+}

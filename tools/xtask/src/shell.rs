@@ -1,0 +1,173 @@
+//! Paths in the repository, and running commands there.
+
+use anyhow::{Context, Result, bail, ensure};
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::time::Instant;
+
+/// The repository's root.
+pub(crate) fn root() -> PathBuf {
+    // Cargo sets the variable at run time too, which stays correct when a checkout is moved or copied with its build directory.
+    let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from);
+    manifest_dir.ancestors().nth(2).expect("xtask is in tools/xtask").to_owned()
+}
+
+/// A path in Cargo's build directory.
+pub(crate) fn target(path: &str) -> PathBuf {
+    let dir = std::env::var_os("CARGO_TARGET_DIR").and_then(|dir| std::path::absolute(dir).ok());
+    dir.unwrap_or_else(|| root().join("target")).join(path)
+}
+
+/// A command that runs in the repository's root.
+pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    // Cargo describes xtask's own package in these variables. The build script of `ring` watches them, so passing them on would
+    // rebuild everything that uses TLS.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    if std::env::var_os("CARGO_TARGET_DIR").is_some() {
+        command.env("CARGO_TARGET_DIR", target(""));
+    }
+    command.current_dir(root()).stdin(Stdio::null());
+    command
+}
+
+/// A command from words that are separated by spaces.
+pub(crate) fn line(words: &str) -> Command {
+    let mut words = words.split_whitespace();
+    let mut command = command(words.next().expect("a program"));
+    command.args(words);
+    command
+}
+
+/// A script of the repository.
+pub(crate) fn script(path: &str) -> Command {
+    command(root().join(path))
+}
+
+pub(crate) trait CommandExt {
+    /// Runs the command and fails unless it succeeds.
+    fn run(&mut self) -> Result<()>;
+    /// The same, and returns its standard output.
+    fn read(&mut self) -> Result<String>;
+    /// Runs the command, and returns its exit code and everything that it printed.
+    fn capture(&mut self) -> Result<(Option<i32>, String)>;
+}
+
+impl CommandExt for Command {
+    fn run(&mut self) -> Result<()> {
+        let status = self.status().with_context(|| format!("cannot start `{}`", display(self)))?;
+        ensure!(status.success(), "`{}` failed with {status}", display(self));
+        Ok(())
+    }
+
+    fn read(&mut self) -> Result<String> {
+        let output = self.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start `{}`", display(self)))?;
+        ensure!(output.status.success(), "`{}` failed with {}", display(self), output.status);
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    fn capture(&mut self) -> Result<(Option<i32>, String)> {
+        let output = self.output().with_context(|| format!("cannot start `{}`", display(self)))?;
+        Ok((output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
+    }
+}
+
+/// The command line with its variables, to run it again by hand.
+fn display(command: &Command) -> String {
+    let variables = command.get_envs().filter_map(|(name, value)| Some(format!("{}={}", name.display(), value?.display())));
+    let words = [command.get_program()].into_iter().chain(command.get_args()).map(|word| word.display().to_string());
+    variables.chain(words).collect::<Vec<_>>().join(" ")
+}
+
+/// Runs up to `jobs` commands at once, and prints each one's output when it ends. Fails after all have ended, if any failed.
+pub(crate) fn run_parallel(jobs: usize, commands: Vec<Command>) -> Result<()> {
+    let (queue, failures) = (Mutex::new(commands.into_iter()), Mutex::new(Vec::new()));
+    let next = || queue.lock().expect("no job panics").next();
+    std::thread::scope(|scope| {
+        for _ in 0..jobs {
+            scope.spawn(|| {
+                while let Some(mut command) = next() {
+                    let (code, output) = command.capture().unwrap_or_else(|error| (None, format!("{error:#}\n")));
+                    print!("-- {}\n{output}", display(&command));
+                    if code != Some(0) {
+                        failures.lock().expect("no job panics").push(display(&command));
+                    }
+                }
+            });
+        }
+    });
+    let failures = failures.into_inner().expect("no job panics");
+    ensure!(failures.is_empty(), "failed: `{}`", failures.join("`, `"));
+    Ok(())
+}
+
+/// The results and durations of named steps.
+#[derive(Default)]
+pub(crate) struct Summary {
+    steps: Vec<(&'static str, u64, bool)>,
+}
+
+impl Summary {
+    /// Runs a step, and returns whether it passed.
+    pub(crate) fn run(&mut self, name: &'static str, step: impl FnOnce() -> Result<()>) -> bool {
+        println!("\n== {name}");
+        let start = Instant::now();
+        let passed = step().inspect_err(|error| eprintln!("error: {error:#}")).is_ok();
+        self.steps.push((name, start.elapsed().as_secs(), passed));
+        passed
+    }
+
+    /// Prints the summary. If a step failed, the error has the `cargo xtask` command that repeats it.
+    pub(crate) fn finish(self, subcommand: &str) -> Result<()> {
+        println!("\n== summary");
+        for (name, seconds, passed) in &self.steps {
+            println!("{name:<14}{seconds:>6} s  {}", if *passed { "ok" } else { "FAILED" });
+        }
+        println!("{:<14}{:>6} s", "total", self.steps.iter().map(|(_, seconds, _)| seconds).sum::<u64>());
+        let failed: Vec<&str> = self.steps.iter().filter(|(.., passed)| !passed).map(|(name, ..)| *name).collect();
+        if !failed.is_empty() {
+            bail!("to repeat what failed: cargo xtask {subcommand} {}", failed.join(" "));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn read_file(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Writes a file unless it has these contents already, so that Cargo does not rebuild for nothing.
+pub(crate) fn write_if_changed(path: &Path, contents: &[u8]) -> Result<()> {
+    if std::fs::read(path).is_ok_and(|old| old == contents) {
+        return Ok(());
+    }
+    std::fs::create_dir_all(path.parent().context("a file has a parent")?)?;
+    std::fs::write(path, contents).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// All files below a directory, sorted.
+pub(crate) fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
+        let path = entry?.path();
+        if path.is_dir() { files.extend(files_below(&path)?) } else { files.push(path) }
+    }
+    files.sort();
+    Ok(files)
+}
+
+pub(crate) fn rust_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    Ok(files_below(dir)?.into_iter().filter(|path| path.extension() == Some("rs".as_ref())).collect())
+}
+
+/// The files of the work tree that Git does not ignore, relative to the root.
+pub(crate) fn repository_files() -> Result<Vec<PathBuf>> {
+    let listed = line("git ls-files -z --cached --others --exclude-standard").read()?;
+    Ok(listed.split_terminator('\0').map(PathBuf::from).filter(|path| root().join(path).is_file()).collect())
+}

@@ -1,0 +1,100 @@
+//! The programs that checks need: outside tools, which are installed on demand, and this workspace's own.
+
+use crate::shell::{CommandExt, command, line, script, target};
+use anyhow::{Context, Result, ensure};
+use std::path::PathBuf;
+
+const RUFF_VERSION: &str = "0.17.8";
+
+/// The Debian package of each program.
+const PACKAGES: [(&str, &str); 13] = [
+    ("chromium", "chromium"),
+    ("curl", "curl"),
+    ("dpkg-deb", "dpkg"),
+    ("etcdctl", "etcd-client"),
+    ("go", "golang-go"),
+    ("ip", "iproute2"),
+    ("mkfs.ext4", "e2fsprogs"),
+    ("mvn", "maven default-jdk-headless"),
+    ("npm", "nodejs npm"),
+    ("openssl", "openssl"),
+    ("protoc", "protobuf-compiler"),
+    ("python3", "python3"),
+    ("shellcheck", "shellcheck"),
+];
+
+/// Installs those of the programs that are not on the path.
+pub(crate) fn require(programs: &[&str]) -> Result<()> {
+    let package = |program: &&str| PACKAGES.iter().find(|(name, _)| name == program).expect("the program is in PACKAGES").1;
+    install(&programs.iter().filter(|program| !is_on_path(program)).map(package).collect::<Vec<_>>().join(" "))
+}
+
+/// Installs Python with its `venv` module, which Debian packages separately.
+pub(crate) fn require_venv() -> Result<()> {
+    require(&["python3"])?;
+    let (code, _) = command("python3").args(["-c", "import ensurepip"]).capture()?;
+    if code == Some(0) { Ok(()) } else { install("python3-venv") }
+}
+
+fn install(packages: &str) -> Result<()> {
+    if packages.is_empty() {
+        return Ok(());
+    }
+    ensure!(is_root()? && is_on_path("apt-get"), "install these Debian packages, or their equivalents, and try again: {packages}");
+    println!("installing {packages}");
+    line("apt-get update -qq").run()?;
+    line(&format!("apt-get install -y -qq {packages}")).env("DEBIAN_FRONTEND", "noninteractive").read().map(drop)
+}
+
+fn is_on_path(program: &str) -> bool {
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(program).is_file())
+}
+
+pub(crate) fn is_root() -> Result<bool> {
+    Ok(line("id -u").read()?.trim() == "0")
+}
+
+/// The Python linter, in a virtual environment of its own.
+pub(crate) fn ruff() -> Result<PathBuf> {
+    let venv = target(&format!("tools/ruff-{RUFF_VERSION}"));
+    if !venv.join("bin/ruff").exists() {
+        require_venv()?;
+        line("python3 -m venv").arg(&venv).run()?;
+        command(venv.join("bin/pip")).args(["install", "-q", "--disable-pip-version-check", &format!("ruff=={RUFF_VERSION}")]).run()?;
+    }
+    Ok(venv.join("bin/ruff"))
+}
+
+/// Debian's prebuilt etcd. It is unpacked rather than installed, because installing it would start a service.
+pub(crate) fn debian_etcd() -> Result<PathBuf> {
+    let dir = target("tools/debian-etcd");
+    let program = dir.join("usr/bin/etcd");
+    if !program.exists() {
+        std::fs::create_dir_all(&dir)?;
+        let download = || line("apt-get download -qq -o APT::Sandbox::User=root etcd-server").current_dir(&dir).run();
+        let downloaded = download().or_else(|_| line("apt-get update -qq").run().and_then(|()| download()));
+        downloaded.with_context(|| format!("cannot download Debian's etcd-server; put an etcd 3.4 or later at {}", program.display()))?;
+        command("sh").args(["-c", "dpkg-deb -x etcd-server_*.deb . && rm etcd-server_*.deb"]).current_dir(&dir).run()?;
+    }
+    Ok(program)
+}
+
+/// Builds the current etcd with its tools from source, and returns their directory.
+pub(crate) fn current_etcd() -> Result<PathBuf> {
+    require(&["go"])?;
+    script("tests/compat/etcd/build.sh").arg(target("etcd")).run()?;
+    Ok(target("etcd"))
+}
+
+/// Builds the workspace's programs in the profile of the tests, and returns the path of `concur`.
+pub(crate) fn concur() -> Result<PathBuf> {
+    line("cargo build --locked -q --workspace --exclude xtask").run()?;
+    Ok(target("debug/concur"))
+}
+
+/// The names of the registered strategies.
+pub(crate) fn strategies() -> Result<Vec<String>> {
+    let listed: Vec<serde_json::Value> = serde_json::from_str(&command(concur()?).args(["strategies", "-o", "json"]).read()?)?;
+    let names: Option<Vec<String>> = listed.iter().map(|strategy| Some(strategy["name"].as_str()?.to_owned())).collect();
+    names.filter(|names| !names.is_empty()).context("`concur strategies` lists no names")
+}
