@@ -135,10 +135,10 @@ impl<'a> Walker<'a> {
         while let Some((path, item)) = self.types.pop() {
             let (kind, details) = item.inner();
             self.list_fields(&path, item)?;
-            if kind == "enum" && item.is_exhaustive() {
+            if kind == "enum" && item.is_exhaustive() && is_nameable(&path) {
                 self.add_fact(&path, "exhaustive");
             }
-            for variant in self.items(item, &details["variants"]) {
+            for variant in self.items(item, &details["variants"]).into_iter().filter(|_| is_nameable(&path)) {
                 let path = format!("{path}::{}", variant.name());
                 self.add_fact(&path, "variant");
                 self.list_fields(&path, variant)?;
@@ -166,7 +166,7 @@ impl<'a> Walker<'a> {
         }
         let has_private_fields =
             named["has_stripped_fields"] == true || shape["tuple"].as_array().is_some_and(|ids| ids.contains(&Value::Null));
-        if !shape.is_null() && !has_private_fields && item.is_exhaustive() {
+        if !shape.is_null() && !has_private_fields && item.is_exhaustive() && is_nameable(path) {
             self.add_fact(path, LITERAL);
         }
         Ok(())
@@ -196,7 +196,7 @@ impl<'a> Walker<'a> {
             _ => (format!("{} {name}", kind.trim_start_matches("assoc_")), &Value::Null),
         };
         self.add_fact(path, &fact);
-        if path.contains("->") {
+        if !is_nameable(path) {
             return Ok(());
         }
         let mut ids = Vec::new();
@@ -248,6 +248,11 @@ impl<'a> Walker<'a> {
             _ => Ok(Some(item)),
         }
     }
+}
+
+/// Variants and struct literals can be written only with a type's name.
+fn is_nameable(path: &str) -> bool {
+    !path.contains("->")
 }
 
 fn definition_key(summary: &Value) -> String {

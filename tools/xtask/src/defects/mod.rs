@@ -5,8 +5,8 @@
 mod catalog;
 mod snippet;
 
-use crate::shell::{CommandExt, files_below, line, repository_files, root, target, write_if_changed};
-use anyhow::{Context, Result, bail, ensure};
+use crate::shell::{CommandExt, command, files_below, line, repository_files, root, target, write_if_changed};
+use anyhow::{Context, Result, ensure};
 use catalog::{Check, Defect, Sources};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -56,6 +56,10 @@ pub(crate) fn run(only: Option<&str>, seeds: u64, resume: bool) -> Result<()> {
     }
 
     check_baseline(&pending)?;
+    if pending.iter().any(|defect| matches!(defect.caught_by, Check::Sweep(_))) {
+        cargo("build -q -p concur-sim --example check").run()?;
+        std::fs::copy(target("defects/build/debug/examples/check"), baseline_simulator())?;
+    }
     let mut missed = Vec::new();
     for (number, defect) in pending.iter().enumerate() {
         let start = Instant::now();
@@ -74,6 +78,11 @@ pub(crate) fn run(only: Option<&str>, seeds: u64, resume: bool) -> Result<()> {
 
 fn tree() -> PathBuf {
     target("defects/tree")
+}
+
+/// The simulator without any defect.
+fn baseline_simulator() -> PathBuf {
+    target("defects/baseline-check")
 }
 
 fn log_path(defect: &Defect) -> PathBuf {
@@ -128,10 +137,14 @@ fn try_defect(defect: &Defect, sources: &Sources, seeds: u64) -> Result<Result<S
     let (code, output) = check.capture()?;
     files.iter().try_for_each(|(path, original, _)| std::fs::write(path, original))?;
     std::fs::write(log_path(defect), &output)?;
-    if code.is_none() {
-        bail!("the check of {} was killed", defect.name);
+    let verdict = verdict(code, &output);
+    if let (Check::Sweep(flags), Ok(violation)) = (&defect.caught_by, &verdict) {
+        let seed = violation.rsplit(' ').next().unwrap_or_default();
+        let replay = format!("{flags} --first {seed} --seeds 1 --first-violation");
+        let (code, output) = command(baseline_simulator()).args(replay.split_whitespace()).capture()?;
+        ensure!(code == Some(0), "`concur check {flags} --seed {seed}` fails without a defect:\n{output}");
     }
-    Ok(verdict(code, &output))
+    Ok(verdict)
 }
 
 fn verdict(code: Option<i32>, output: &str) -> Result<String, String> {
