@@ -9,7 +9,7 @@ const ROOT: &str = "../..";
 
 fn main() {
     println!("cargo::rerun-if-env-changed=CONCUR_BUILD_COMMIT");
-    let commit = std::env::var("CONCUR_BUILD_COMMIT").ok().or_else(describe_checkout);
+    let commit = std::env::var("CONCUR_BUILD_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(describe_checkout);
     println!("cargo::rustc-env=CONCUR_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
 }
 
@@ -19,9 +19,11 @@ fn describe_checkout() -> Option<String> {
     if !git(&["rev-parse", "--show-prefix"])?.is_empty() {
         return None;
     }
-    let crates = std::fs::read_dir(Path::new(ROOT).join("crates")).ok()?;
-    let crates = crates.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let mut sources: Vec<String> = crates.flat_map(|name| ["src", "Cargo.toml"].map(|part| format!("crates/{name}/{part}"))).collect();
+    let mut sources = Vec::new();
+    for package in entry_names("crates") {
+        let parts = entry_names(&format!("crates/{package}")).into_iter().filter(|part| part != "tests" && part != "examples");
+        sources.extend(parts.map(|part| format!("crates/{package}/{part}")));
+    }
     sources.extend(["Cargo.toml", "Cargo.lock"].map(str::to_owned));
     // The reflog changes with every commit, checkout and reset.
     let head_files = ["HEAD", "logs/HEAD"].into_iter().filter_map(|file| git(&["rev-parse", "--git-path", file]));
@@ -32,6 +34,11 @@ fn describe_checkout() -> Option<String> {
     status.extend(sources.iter().map(String::as_str));
     let suffix = if git(&status)?.is_empty() { "" } else { ".modified" };
     Some(git(&["rev-parse", "--short=7", "HEAD"])? + suffix)
+}
+
+fn entry_names(dir: &str) -> Vec<String> {
+    let entries = std::fs::read_dir(Path::new(ROOT).join(dir)).into_iter().flatten();
+    entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect()
 }
 
 fn git(arguments: &[&str]) -> Option<String> {

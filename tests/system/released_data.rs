@@ -5,9 +5,10 @@
 use crate::{concur, repository_path};
 use concur_proto::etcdserverpb as pb;
 use concur_testkit::grpc::{channel, kv_client};
-use concur_testkit::{CommandExt, POLL_INTERVAL, Process, TIMEOUT, TempDir, text};
+use concur_testkit::{CommandExt, POLL_INTERVAL, Process, TIMEOUT, TempDir, text, wait_for};
 use pb::maintenance_client::MaintenanceClient;
 use std::fmt::Write;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -17,12 +18,15 @@ const CLIENTS: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:193
 /// The expected files leave out longer lines.
 const LINE_BYTES_MAX: usize = 2000;
 
-static FIXED_PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// Excludes other tests and other checkouts from the fixed ports, as the testkit does for a block of ports.
+fn lock_fixed_ports() -> UdpSocket {
+    wait_for(|| "another test to release the fixed ports".into(), || UdpSocket::bind(CLIENTS[0]).ok())
+}
 
 #[tokio::test]
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 async fn data_directories_open_and_accept_writes() {
-    let _ports = FIXED_PORTS.lock().await;
+    let _ports = lock_fixed_ports();
     for release in releases() {
         let archives = entries(&release).into_iter().filter_map(|path| Some(path.to_str()?.strip_suffix(".tar.xz")?.to_owned()));
         let archives: Vec<String> = archives.collect();
@@ -46,7 +50,7 @@ async fn data_directories_open_and_accept_writes() {
 #[tokio::test]
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 async fn snapshots_restore() {
-    let _ports = FIXED_PORTS.lock().await;
+    let _ports = lock_fixed_ports();
     for release in releases() {
         for snapshot in ["native.snapshot", "etcd.db"].map(|name| release.join(name)) {
             println!("{}", snapshot.display());

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 TIMEOUT_SECONDS = 180
 # The same range and blocks as src/ports.rs, which describes the protocol.
-PORTS, BLOCK_LEN = range(20_000, 32_000), 20
+PORTS, BLOCK_LEN = range(23_000, 32_000), 20
 
 
 def _bind(kind: socket.SocketKind, port: int) -> socket.socket | None:
@@ -44,6 +44,10 @@ def _reserve_ports() -> Iterator[int]:
 
 
 _ports = _reserve_ports()
+
+# By default these signals end a script without running its exit handlers, which stop its servers.
+for _signal in (signal.SIGTERM, signal.SIGHUP):
+    signal.signal(_signal, lambda number, _: sys.exit(128 + number))
 
 
 def free_port() -> int:

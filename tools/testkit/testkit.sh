@@ -34,7 +34,13 @@ start_cluster() {
     cluster+="${cluster:+,}n$i=http://127.0.0.1:${peer[i]}"
   done
   for i in $(seq "$1"); do start_member "n$i" "http://127.0.0.1:${client[i]}" "http://127.0.0.1:${peer[i]}" "$cluster" "${@:2}"; done
-  wait_for etcdctl --endpoints "127.0.0.1:${client[1]}" get ready > /dev/null 2>&1 || abort "the cluster did not start"
+  wait_for first_member_serves || abort "the cluster did not start"
+}
+
+first_member_serves() {
+  local pid
+  for pid in "${pids[@]}"; do kill -0 "$pid" 2> /dev/null || abort "a member exited"; done
+  etcdctl --endpoints "127.0.0.1:${client[1]}" get ready > /dev/null 2>&1
 }
 
 stop_servers() {

@@ -8,11 +8,11 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 /// Below the ephemeral ports (from 32768 on Linux, 49152 elsewhere), so that no outgoing connection takes a reserved port, and above
-/// the fixed ports of `tests/released`.
-const PORTS: Range<u16> = 20_000..32_000;
+/// the fixed ports of `tests/released` and of `concur demo`.
+const PORTS: Range<u16> = 23_000..32_000;
 const BLOCK_LEN: u16 = 20;
 
-/// Returns a loopback address such as `127.0.0.1:20007`, which stays reserved until this process exits.
+/// Returns a loopback address such as `127.0.0.1:23007`, which stays reserved until this process exits.
 pub fn free_address() -> String {
     static PROCESS_PORTS: Mutex<PortReservation> = Mutex::new(PortReservation::new());
     PROCESS_PORTS.lock().unwrap_or_else(PoisonError::into_inner).next_address()

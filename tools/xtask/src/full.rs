@@ -1,7 +1,8 @@
 //! `cargo xtask full`: the checks that are too slow for the gate or need root, in named parts.
 
 use crate::gate::{fuzzer, system_tests};
-use crate::shell::{CommandExt, Summary, command, files_below, line, run_parallel, script, target};
+use crate::shell::{CommandExt, command, files_below, line, run_parallel, script, target};
+use crate::summary::Summary;
 use crate::{UsageError, api, defects, released, targets, tools};
 use anyhow::{Context, Result, ensure};
 
@@ -50,9 +51,21 @@ pub(crate) fn describe_parts() -> String {
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let mut summary = Summary::default();
     for (part, options) in parse(arguments).map_err(UsageError)? {
-        summary.run(part.name, || (part.run)(&options));
+        summary.run(part.name, repeat_command(part, &options), || (part.run)(&options));
     }
-    summary.finish("full")
+    summary.finish()
+}
+
+fn repeat_command(part: &Part, options: &Options) -> String {
+    let seed = std::env::var("CONCUR_SEED").map(|seed| format!("CONCUR_SEED={seed} ")).unwrap_or_default();
+    let count = part.count.map(|_| format!("={}", options.count)).unwrap_or_default();
+    let flags = match (part.name, &options.only) {
+        ("defects", Some(only)) => format!(" --resume --only {only}"),
+        ("defects", None) => " --resume".to_owned(),
+        _ if options.quick => " --quick".to_owned(),
+        _ => String::new(),
+    };
+    format!("{seed}cargo xtask full {}{count}{flags}", part.name)
 }
 
 fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
@@ -62,6 +75,7 @@ fn parse(arguments: &[&str]) -> Result<Vec<(&'static Part, Options)>, String> {
             "--quick" => options.quick = true,
             "--resume" => options.resume = true,
             "--only" => options.only = Some((*arguments.next().ok_or("--only needs a part of a defect's name")?).to_owned()),
+            _ if argument.starts_with("--only=") => options.only = Some(argument["--only=".len()..].to_owned()),
             _ => chosen.push(parse_part(argument)?),
         }
     }
@@ -180,6 +194,7 @@ fn sweep(options: &Options) -> Result<()> {
 }
 
 fn seeded_defects(options: &Options) -> Result<()> {
+    tools::require(&["timeout"])?;
     defects::run(options.only.as_deref(), options.count, options.resume)
 }
 

@@ -1,6 +1,7 @@
 //! `cargo xtask ci`: the checks that every change must pass. All steps that run code share one build, that of `cargo test`.
 
-use crate::shell::{CommandExt, Summary, command, line, repository_files, root, run_parallel, script, target};
+use crate::shell::{CommandExt, command, line, repository_files, root, run_parallel, script, target};
+use crate::summary::Summary;
 use crate::{UsageError, defects, shared_build, tools};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
@@ -11,7 +12,8 @@ const SEEDS: &str = "100";
 type Step = (&'static str, fn() -> Result<()>);
 
 /// Quick steps come first.
-const STEPS: [Step; 15] = [
+const STEPS: [Step; 16] = [
+    ("tools", install_tools),
     ("format", format),
     ("scripts", lint_scripts),
     ("defects", defects::check_snippets),
@@ -36,15 +38,15 @@ pub(crate) fn step_names() -> String {
 /// Runs the named steps, or all, until one fails.
 pub(crate) fn run(names: &[&str]) -> Result<()> {
     if let Some(unknown) = names.iter().find(|name| STEPS.iter().all(|(step, _)| step != *name)) {
-        return Err(UsageError(format!("unknown step `{unknown}`")).into());
+        return Err(UsageError(format!("unknown step `{unknown}`; the parts run with `cargo xtask full`")).into());
     }
     let mut summary = Summary::default();
     for (name, step) in STEPS.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name)) {
-        if !summary.run(name, step) {
+        if !summary.run(name, format!("cargo xtask ci {name}"), step) {
             break;
         }
     }
-    summary.finish("ci")
+    summary.finish()
 }
 
 /// Rewrites generated code first, because the programs whose output is recorded are built from it.
@@ -68,6 +70,13 @@ fn protogen(subcommand: &str) -> Command {
     command
 }
 
+/// Fails at the start, instead of after the tests, on a machine that lacks a tool.
+fn install_tools() -> Result<()> {
+    tools::require(&["etcdctl", "python3", "shellcheck", "timeout"])?;
+    tools::ruff()?;
+    tools::debian_etcd().map(drop)
+}
+
 fn format() -> Result<()> {
     line("cargo fmt --all --check").run()?;
     line("cargo fmt --check --manifest-path tools/protogen/Cargo.toml").run()
@@ -78,12 +87,12 @@ fn lint_scripts() -> Result<()> {
         let matches = |path: &PathBuf| {
             let contents = std::fs::read(root().join(path)).unwrap_or_default();
             let first_line = String::from_utf8_lossy(contents.split(|&byte| byte == b'\n').next().unwrap_or_default()).into_owned();
-            let interpreter = first_line.strip_prefix("#!").and_then(|line| line.split([' ', '/']).find(|word| names.contains(word)));
+            let interpreter = first_line.strip_prefix("#!").and_then(|line| line.split([' ', '/', '\r']).find(|word| names.contains(word)));
             interpreter.is_some() || path.extension() == Some(extension.as_ref())
         };
         Ok(repository_files()?.into_iter().filter(matches).collect())
     };
-    let (shell, python) = (with_interpreter(&["sh", "bash"], "sh")?, with_interpreter(&["python3"], "py")?);
+    let (shell, python) = (with_interpreter(&["sh", "bash"], "sh")?, with_interpreter(&["python", "python3"], "py")?);
     tools::require(&["shellcheck"])?;
     line("shellcheck --external-sources").args(&shell).run()?;
     command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python).run()?;
@@ -93,6 +102,7 @@ fn lint_scripts() -> Result<()> {
 
 fn clippy() -> Result<()> {
     line("cargo clippy --locked -q --workspace --all-targets -- -D warnings").run()?;
+    line("cargo clippy --locked -q --package concur --no-default-features -- -D warnings").run()?;
     protogen("clippy").args(["--all-targets", "--", "-D", "warnings"]).run()
 }
 
@@ -102,6 +112,7 @@ fn docs() -> Result<()> {
 
 /// Runs every example of the crates that users embed.
 fn examples() -> Result<()> {
+    tools::require(&["timeout"])?;
     line("cargo build --locked -q --workspace --examples").run()?;
     let is_example = |path: &PathBuf| ["crates/concur/examples", "crates/concur-client/examples"].iter().any(|dir| path.starts_with(dir));
     let run = |path: PathBuf| {

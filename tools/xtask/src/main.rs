@@ -9,6 +9,7 @@ mod layers;
 mod released;
 mod shared_build;
 mod shell;
+mod summary;
 mod targets;
 mod tools;
 
@@ -64,6 +65,7 @@ fn run(arguments: &[&str]) -> Result<()> {
         ["full", arguments @ ..] => full::run(arguments),
         ["bless"] => gate::bless(),
         ["api-listing", commit] => api::write_listing(commit),
+        ["api-listing", ..] => Err(UsageError("api-listing takes one commit".into()).into()),
         _ => Err(UsageError(format!("unknown command `{}`", arguments.join(" "))).into()),
     }
 }

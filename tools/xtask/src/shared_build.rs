@@ -8,8 +8,11 @@ use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
 /// Everyday commands, each with the flags of `cargo tree` that select the same packages.
-const COMMANDS: [(&str, &str); 4] = [
+const COMMANDS: [(&str, &str); 7] = [
     ("cargo run", "--edges normal,build"),
+    ("cargo test -p concur", "-p concur"),
+    ("cargo test -p concur-cli", "-p concur-cli"),
+    ("cargo test -p concur-client", "-p concur-client"),
     ("cargo test -p concur-decision", "-p concur-decision"),
     ("cargo test -p concur-server", "-p concur-server"),
     ("cargo test -p concur-system-tests", "-p concur-system-tests"),
@@ -26,7 +29,7 @@ pub(crate) fn check() -> Result<()> {
             different.join("\n  ")
         );
     }
-    println!("{} commands share the build of `cargo test --workspace`", COMMANDS.len());
+    println!("these share the build of `cargo test --workspace`:\n  {}", COMMANDS.map(|(command, _)| command).join("\n  "));
     Ok(())
 }
 

@@ -1,11 +1,10 @@
 //! Paths in the repository, and running commands there.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
-use std::time::Instant;
+use std::sync::{LazyLock, Mutex};
 
 /// The repository's root.
 pub(crate) fn root() -> PathBuf {
@@ -14,10 +13,17 @@ pub(crate) fn root() -> PathBuf {
     manifest_dir.ancestors().nth(2).expect("xtask is in tools/xtask").to_owned()
 }
 
-/// A path in Cargo's build directory.
+/// A path in Cargo's build directory, wherever Cargo is configured to put that.
 pub(crate) fn target(path: &str) -> PathBuf {
-    let dir = std::env::var_os("CARGO_TARGET_DIR").and_then(|dir| std::path::absolute(dir).ok());
-    dir.unwrap_or_else(|| root().join("target")).join(path)
+    static DIR: LazyLock<PathBuf> = LazyLock::new(|| {
+        // In the caller's directory, which a relative CARGO_TARGET_DIR refers to.
+        let mut metadata = Command::new("cargo");
+        metadata.args(["metadata", "--no-deps", "--format-version", "1", "--manifest-path"]).arg(root().join("Cargo.toml"));
+        let metadata = metadata.read().expect("Cargo reads the workspace from which it built xtask");
+        let metadata: serde_json::Value = serde_json::from_str(&metadata).expect("Cargo prints JSON");
+        metadata["target_directory"].as_str().expect("Cargo names its build directory").into()
+    });
+    DIR.join(path)
 }
 
 /// A command that runs in the repository's root.
@@ -30,10 +36,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(name);
         }
     }
-    if std::env::var_os("CARGO_TARGET_DIR").is_some() {
-        command.env("CARGO_TARGET_DIR", target(""));
-    }
-    command.current_dir(root()).stdin(Stdio::null());
+    command.env("CARGO_TARGET_DIR", target("")).current_dir(root()).stdin(Stdio::null());
     command
 }
 
@@ -80,9 +83,15 @@ impl CommandExt for Command {
 
 /// The command line with its variables, to run it again by hand.
 fn display(command: &Command) -> String {
-    let variables = command.get_envs().filter_map(|(name, value)| Some(format!("{}={}", name.display(), value?.display())));
-    let words = [command.get_program()].into_iter().chain(command.get_args()).map(|word| word.display().to_string());
-    variables.chain(words).collect::<Vec<_>>().join(" ")
+    let variables = command.get_envs().filter(|(name, _)| *name != "CARGO_TARGET_DIR");
+    let variables = variables.filter_map(|(name, value)| Some(format!("{}={}", name.display(), quote(value?))));
+    variables.chain([command.get_program()].into_iter().chain(command.get_args()).map(quote)).collect::<Vec<_>>().join(" ")
+}
+
+fn quote(word: &OsStr) -> String {
+    let word = word.to_string_lossy();
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./:=,+".contains(c));
+    if is_plain { word.into_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Runs up to `jobs` commands at once, and prints each one's output when it ends. Fails after all have ended, if any failed.
@@ -105,37 +114,6 @@ pub(crate) fn run_parallel(jobs: usize, commands: Vec<Command>) -> Result<()> {
     let failures = failures.into_inner().expect("no job panics");
     ensure!(failures.is_empty(), "failed: `{}`", failures.join("`, `"));
     Ok(())
-}
-
-/// The results and durations of named steps.
-#[derive(Default)]
-pub(crate) struct Summary {
-    steps: Vec<(&'static str, u64, bool)>,
-}
-
-impl Summary {
-    /// Runs a step, and returns whether it passed.
-    pub(crate) fn run(&mut self, name: &'static str, step: impl FnOnce() -> Result<()>) -> bool {
-        println!("\n== {name}");
-        let start = Instant::now();
-        let passed = step().inspect_err(|error| eprintln!("error: {error:#}")).is_ok();
-        self.steps.push((name, start.elapsed().as_secs(), passed));
-        passed
-    }
-
-    /// Prints the summary. If a step failed, the error has the `cargo xtask` command that repeats it.
-    pub(crate) fn finish(self, subcommand: &str) -> Result<()> {
-        println!("\n== summary");
-        for (name, seconds, passed) in &self.steps {
-            println!("{name:<14}{seconds:>6} s  {}", if *passed { "ok" } else { "FAILED" });
-        }
-        println!("{:<14}{:>6} s", "total", self.steps.iter().map(|(_, seconds, _)| seconds).sum::<u64>());
-        let failed: Vec<&str> = self.steps.iter().filter(|(.., passed)| !passed).map(|(name, ..)| *name).collect();
-        if !failed.is_empty() {
-            bail!("to repeat what failed: cargo xtask {subcommand} {}", failed.join(" "));
-        }
-        Ok(())
-    }
 }
 
 pub(crate) fn read_file(path: &Path) -> Result<String> {
@@ -168,6 +146,7 @@ pub(crate) fn rust_files(dir: &Path) -> Result<Vec<PathBuf>> {
 
 /// The files of the work tree that Git does not ignore, relative to the root.
 pub(crate) fn repository_files() -> Result<Vec<PathBuf>> {
-    let listed = line("git ls-files -z --cached --others --exclude-standard").read()?;
-    Ok(listed.split_terminator('\0').map(PathBuf::from).filter(|path| root().join(path).is_file()).collect())
+    let listed = line("git ls-files -z --cached --others --exclude-standard").read().context("this check needs a Git clone")?;
+    let is_source = |path: &PathBuf| root().join(path).is_file() && !root().join(path).starts_with(target(""));
+    Ok(listed.split_terminator('\0').map(PathBuf::from).filter(is_source).collect())
 }

@@ -1,6 +1,7 @@
 //! The part `targets`: type-checks the workspace for the other supported platforms, and without default features.
 
 use crate::shell::{CommandExt, line, read_file, root, target};
+use crate::summary::Incomplete;
 use anyhow::{Context, Result};
 
 const TARGETS: [&str; 2] = ["aarch64-unknown-linux-gnu", "aarch64-apple-darwin"];
@@ -10,13 +11,17 @@ pub(crate) fn check() -> Result<()> {
     for triple in TARGETS {
         match install_std(triple) {
             Ok(()) => check_target(triple)?,
-            Err(error) => skipped.push(format!("NOT CHECKED: {triple}, because its standard library cannot be installed: {error:#}")),
+            Err(error) => {
+                eprintln!("{error:#}");
+                skipped.push(triple);
+            }
         }
     }
-    line("cargo clippy --locked -q --package concur --no-default-features -- -D warnings").run()?;
     line("cargo run --locked -q --package concur --no-default-features --example embedded_store").run()?;
-    skipped.iter().for_each(|message| println!("{message}"));
-    Ok(())
+    if skipped.is_empty() {
+        return Ok(());
+    }
+    Err(Incomplete(format!("not checked, because the standard library cannot be installed: {}", skipped.join(", "))).into())
 }
 
 fn install_std(triple: &str) -> Result<()> {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 const RUFF_VERSION: &str = "0.17.8";
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 13] = [
+const PACKAGES: [(&str, &str); 14] = [
     ("chromium", "chromium"),
     ("curl", "curl"),
     ("dpkg-deb", "dpkg"),
@@ -21,6 +21,7 @@ const PACKAGES: [(&str, &str); 13] = [
     ("protoc", "protobuf-compiler"),
     ("python3", "python3"),
     ("shellcheck", "shellcheck"),
+    ("timeout", "coreutils"),
 ];
 
 /// Installs those of the programs that are not on the path.

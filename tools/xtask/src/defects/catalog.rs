@@ -53,6 +53,7 @@ pub(super) fn load() -> Result<Vec<Defect>> {
         let is_plain = !defect.name.is_empty() && defect.name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
         ensure!(is_plain, "the defect name {:?} must consist of letters, digits and hyphens", defect.name);
         ensure!(!defect.edits.is_empty(), "the defect {} has no edit", defect.name);
+        ensure!(defect.edits.iter().all(|edit| edit.find != edit.replace), "an edit of the defect {} changes nothing", defect.name);
     }
     Ok(defects)
 }
@@ -60,19 +61,25 @@ pub(super) fn load() -> Result<Vec<Defect>> {
 /// The unmodified source files of each package in a tree.
 pub(super) struct Sources {
     packages: BTreeMap<String, Vec<(PathBuf, Source)>>,
+    /// All sources with their tests, to look up the names of tests.
+    all_text: String,
 }
 
 impl Sources {
     pub(super) fn read(tree: &Path) -> Result<Self> {
-        let mut packages = BTreeMap::new();
+        let (mut packages, mut all_text) = (BTreeMap::new(), String::new());
         for entry in std::fs::read_dir(tree.join("crates"))?.chain(std::fs::read_dir(tree.join("examples"))?) {
             let dir = entry?.path();
             let Ok(manifest) = std::fs::read_to_string(dir.join("Cargo.toml")) else { continue };
-            let name = manifest.parse::<toml::Table>()?["package"]["name"].as_str().context("a package has a name")?.to_owned();
+            let manifest: toml::Table = manifest.parse()?;
+            let Some(name) = manifest.get("package").and_then(|package| package.get("name")?.as_str()) else { continue };
+            for file in rust_files(&dir)? {
+                all_text += &read_file(&file)?;
+            }
             let files = rust_files(&dir.join("src"))?.into_iter().map(|path| Ok((path.clone(), Source::new(read_file(&path)?))));
-            packages.insert(name, files.collect::<Result<_>>()?);
+            packages.insert(name.to_owned(), files.collect::<Result<_>>()?);
         }
-        Ok(Self { packages })
+        Ok(Self { packages, all_text })
     }
 
     /// The files that a defect changes, each with its original and its defective text.
@@ -96,6 +103,23 @@ impl Sources {
             files.push((path, original, text));
         }
         Ok(files)
+    }
+
+    /// Notices a mistyped or renamed check without building it.
+    pub(super) fn validate_check(&self, defect: &Defect) -> Result<()> {
+        let name = &defect.name;
+        match &defect.caught_by {
+            Check::Sweep(flags) => ensure!(flags.starts_with("--strategy "), "defect {name}: a sweep begins with `--strategy NAME`"),
+            Check::Test(arguments) => {
+                let ["-p", package, .., filter] = arguments.split_whitespace().collect::<Vec<_>>()[..] else {
+                    bail!("defect {name}: a test has the form `-p CRATE [--lib | --test BINARY] TEST`");
+                };
+                let function = filter.rsplit("::").next().unwrap_or_default();
+                ensure!(self.packages.contains_key(package), "defect {name}: there is no crate {package}");
+                ensure!(self.all_text.contains(&format!("fn {function}")), "defect {name}: no test's name begins with {function}");
+            }
+        }
+        Ok(())
     }
 
     fn locate(&self, edit: &Edit) -> Result<(&Path, &str, Range<usize>)> {

@@ -5,7 +5,7 @@
 mod catalog;
 mod snippet;
 
-use crate::shell::{CommandExt, command, files_below, line, repository_files, root, target, write_if_changed};
+use crate::shell::{CommandExt, command, files_below, repository_files, root, target, write_if_changed};
 use anyhow::{Context, Result, ensure};
 use catalog::{Check, Defect, Sources};
 use std::collections::BTreeSet;
@@ -19,10 +19,14 @@ use std::time::Instant;
 /// A defect that makes its check hang counts as not caught.
 const CHECK_TIMEOUT: &str = "30m";
 
-/// The gate's step: every snippet occurs exactly once in its crate.
+/// The gate's step: every snippet occurs exactly once in its crate, and every named test exists.
 pub(crate) fn check_snippets() -> Result<()> {
     let (defects, sources) = (catalog::load()?, Sources::read(&root())?);
-    let errors: Vec<String> = defects.iter().filter_map(|defect| sources.apply(defect).err()).map(|error| format!("{error:#}")).collect();
+    let errors: Vec<String> = defects
+        .iter()
+        .filter_map(|defect| sources.apply(defect).and_then(|_| sources.validate_check(defect)).err())
+        .map(|error| format!("{error:#}"))
+        .collect();
     ensure!(errors.is_empty(), "{}\nupdate these defects in tools/defects", errors.join("\n"));
     println!("{} defects apply", defects.len());
     Ok(())
@@ -160,7 +164,10 @@ fn verdict(code: Option<i32>, output: &str) -> Result<String, String> {
 }
 
 fn cargo(arguments: &str) -> Command {
-    let mut command = line(&format!("timeout --foreground {CHECK_TIMEOUT} cargo {arguments}"));
+    let mut command = command("cargo");
+    // As Cargo's runner, `timeout` ends the test binary itself. Around Cargo, it would leave that binary running.
+    command.args(["--config", &format!("target.'cfg(all())'.runner = 'timeout --foreground {CHECK_TIMEOUT}'")]);
+    command.args(arguments.split_whitespace());
     command.current_dir(tree()).env("CARGO_TARGET_DIR", target("defects/build")).env("CARGO_INCREMENTAL", "1");
     command
 }

@@ -1,4 +1,4 @@
-//! Finds a snippet in Rust source by its tokens. Whitespace, comments and commas do not count, so reformatting changes nothing.
+//! Finds a snippet in Rust source by its tokens. Whitespace, comments, commas and semicolons do not count.
 
 use rustc_lexer::TokenKind;
 use std::ops::Range;
@@ -13,7 +13,10 @@ impl Source {
     pub(super) fn new(text: String) -> Self {
         let (mut tokens, mut offset) = (Vec::new(), 0);
         for token in rustc_lexer::tokenize(&text) {
-            if !matches!(token.kind, TokenKind::Whitespace | TokenKind::LineComment | TokenKind::BlockComment { .. } | TokenKind::Comma) {
+            if !matches!(
+                token.kind,
+                TokenKind::Whitespace | TokenKind::LineComment | TokenKind::BlockComment { .. } | TokenKind::Comma | TokenKind::Semi
+            ) {
                 tokens.push(offset..offset + token.len);
             }
             offset += token.len;
@@ -27,9 +30,9 @@ impl Source {
         let is_match = |window: &&[Range<usize>]| window.iter().zip(&snippet.tokens).all(|(a, b)| self.token(a) == snippet.token(b));
         let range = |window: &[Range<usize>]| {
             let end = window[window.len() - 1].end;
-            // A snippet's trailing comma is replaced with it.
-            let has_comma = snippet.text[last.end..].starts_with(',') && self.text[end..].starts_with(',');
-            window[0].start..end + usize::from(has_comma)
+            // A snippet's trailing separator is replaced with it.
+            let has_separator = [',', ';'].into_iter().any(|c| snippet.text[last.end..].starts_with(c) && self.text[end..].starts_with(c));
+            window[0].start..end + usize::from(has_separator)
         };
         self.tokens.windows(snippet.tokens.len()).filter(is_match).map(range).collect()
     }
@@ -52,6 +55,7 @@ mod tests {
     fn comments_and_formatting_are_ignored() {
         let call = "vote(\n    term, // why\n    /* who */ peer,\n);";
         assert_eq!(found(&format!("fn f() {{ {call} }}"), "// other words\nvote(term, peer);"), [call]);
+        assert_eq!(found("else {\n    return;\n};", "else { return };").len(), 1);
     }
 
     #[test]
