@@ -15,7 +15,7 @@ use std::time::Instant;
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 /// The client addresses in each release's `cluster.toml`.
 const CLIENTS: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:19373"];
-/// The expected files leave out longer lines.
+/// The expected files leave out longer lines: the value of the key `big`.
 const LINE_BYTES_MAX: usize = 2000;
 
 /// Excludes other tests and other checkouts from the fixed ports, as the testkit does for a block of ports.
@@ -99,6 +99,7 @@ async fn assert_keys(expected: &Path) {
     for client in CLIENTS {
         let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let response = kv_client(client).range(all).await.unwrap().into_inner();
+        assert!(response.kvs.iter().any(|kv| kv.key == "big" && kv.value == "v".repeat(200_000)), "the value of `big` differs");
         let mut fields = String::new();
         for kv in response.kvs {
             writeln!(fields, "\"Key\" : {:?}\n\"CreateRevision\" : {}", text(&kv.key), kv.create_revision).unwrap();

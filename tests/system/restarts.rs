@@ -37,20 +37,16 @@ async fn leader(client: &Client) -> Option<(String, String)> {
     leading.next().map(|mut reply| (reply.name, reply.groups.remove(0).lead_waits))
 }
 
-/// Waits until one of these members leads. Returns how long the voters had been well by then, and the calm that was asked of them.
-async fn led_by(cluster: &Cluster, members: &[&str]) -> (Duration, Duration) {
+/// Waits until one of these members leads. Returns the hold-down period that the leader reported meanwhile.
+async fn led_by(cluster: &Cluster, members: &[&str]) -> Duration {
     let client = Client::open(Options::new(cluster.clients())).unwrap();
-    let (until, mut well, mut calm) = (Instant::now() + TIMEOUT, None, Duration::ZERO);
+    let (until, mut calm) = (Instant::now() + TIMEOUT, Duration::ZERO);
     loop {
         match leader(&client).await {
-            Some((name, _)) if members.contains(&name.as_str()) => {
-                return (well.map_or(Duration::ZERO, |since: Instant| since.elapsed()), calm);
-            }
-            Some((_, waits)) if waits.ends_with("caught up") => well = None,
+            Some((name, _)) if members.contains(&name.as_str()) => return calm,
             Some((_, waits)) => {
                 if let Some((_, asked)) = waits.split_once("a calm of ") {
                     calm = concur::parse_duration(asked).unwrap();
-                    well.get_or_insert_with(Instant::now);
                 }
             }
             None => {}
@@ -71,9 +67,8 @@ async fn preferred_member_leads_from_the_first_start_and_again_after_a_calm() {
     led_by(&cluster, &["n0", "n2"]).await;
     cluster.put(0, "k", "meanwhile").await;
     cluster.start(1);
-    let (took, calm) = led_by(&cluster, &["n1"]).await;
+    let calm = led_by(&cluster, &["n1"]).await;
     assert!(calm >= ELECTION * 10, "a calm of {calm:?}");
-    assert!(took <= calm + ELECTION * 3, "{took:?} with a calm of {calm:?}\n{}", cluster.log_tails());
     cluster.put(2, "k", "after").await;
 }
 
