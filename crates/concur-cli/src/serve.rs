@@ -12,7 +12,6 @@ use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention
 use concur_core::go_duration;
 use std::ffi::OsStr;
 use std::io::Read;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -456,7 +455,7 @@ fn notify_systemd() {
 /// A socket by its path, or by its name in the abstract space, with `@` before it (sd_notify(3)).
 fn socket_of(path: &OsStr) -> std::io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
-    if let Some(name) = path.as_bytes().strip_prefix(b"@") {
+    if let Some(name) = path.as_encoded_bytes().strip_prefix(b"@") {
         return <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name);
     }
     SocketAddr::from_pathname(path)
