@@ -66,6 +66,23 @@ fn a_bound_counts_from_when_the_barrier_was_asked_for() {
 }
 
 #[test]
+fn read_index_for_one_key_serves_no_bounded_read() {
+    for strategy in concur_decision::registry().iter().filter(|strategy| strategy.traits.order == Ordering::Partial) {
+        let (mut pump, bound) = (Pump::new(Setup::new(*strategy, 3)), ELECTION * 4);
+        write(&mut pump);
+        pump.converge();
+        // The read index from the start, which covers all keys, gets too old.
+        pump.run(bound * 2);
+        let one_key = pump.strong(2, 7);
+        pump.ok(one_key);
+        pump.isolate(2);
+        let bounded = read(&mut pump, Consistency::Bounded(bound), ELECTION);
+        pump.run(ELECTION * 2);
+        assert_eq!(pump.answers.get(&bounded), Some(&Err(Refused::Expired)), "{}", strategy.traits.name);
+    }
+}
+
+#[test]
 fn reads_after_a_position_wait_until_it_is_applied() {
     for (name, mut pump) in groups() {
         write(&mut pump);
