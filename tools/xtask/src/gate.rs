@@ -21,7 +21,7 @@ const STEPS: [Step; 16] = [
     ("clippy", clippy),
     ("docs", docs),
     ("generated", || protogen("test").run()),
-    ("build", || line("cargo test --locked --workspace --no-run -q").run()),
+    ("build", build),
     ("test", || line("cargo test --workspace").run()),
     ("examples", examples),
     ("demo", demo),
@@ -108,6 +108,11 @@ fn clippy() -> Result<()> {
 
 fn docs() -> Result<()> {
     line("cargo doc --locked -q --workspace --no-deps").env("RUSTDOCFLAGS", "-D warnings").run()
+}
+
+fn build() -> Result<()> {
+    line("cargo test --locked --workspace --no-run -q").run()?;
+    shared_build::check_fresh()
 }
 
 /// Runs every example of the crates that users embed.

@@ -33,6 +33,19 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
+/// After the tests were built, `cargo build` must compile no library. Profile settings can prevent that even with equal features.
+pub(crate) fn check_fresh() -> Result<()> {
+    let mut rebuilt = Vec::new();
+    for message in line("cargo build --locked -q --message-format json").read()?.lines() {
+        let message: serde_json::Value = serde_json::from_str(message)?;
+        if message["fresh"] == false && message["target"]["kind"][0] == "lib" {
+            rebuilt.push(message["target"]["name"].to_string());
+        }
+    }
+    ensure!(rebuilt.is_empty(), "`cargo build` does not share the tests' build of {}", rebuilt.join(", "));
+    Ok(())
+}
+
 /// Each selected package with its features.
 fn features(selection: &str) -> Result<BTreeSet<String>> {
     let tree = line(&format!("cargo tree --locked -q --prefix none {selection}")).args(["--format", "{p} {f}"]).read()?;
