@@ -30,7 +30,7 @@ fn install_std(triple: &str) -> Result<()> {
 }
 
 fn check_target(triple: &str) -> Result<()> {
-    let mut check = line(&format!("cargo clippy --locked -q --workspace --all-targets --target {triple}"));
+    let mut check = line(&format!("cargo clippy --locked -q --workspace --all-targets --keep-going --target {triple}"));
     // Overriding a `links` key skips its build script. Nothing is linked, so no C cross-compiler is needed.
     for library in ["mimalloc".to_owned(), ring_library()?] {
         check.args(["--config", &format!("target.{triple}.{library}.rustc-link-lib=[]")]);

@@ -63,11 +63,11 @@ fn bytes(status: &str, name: &str) -> u64 {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn the_kernel_is_understood() {
         let process = Process::default();
         process.look();
