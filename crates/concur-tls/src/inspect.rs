@@ -1,11 +1,11 @@
 //! What a certificate says.
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use x509_cert::certificate::{Certificate, Version};
 use x509_cert::der::asn1::{Any, ObjectIdentifier};
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectAltName};
+use x509_cert::ext::pkix::BasicConstraints;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
@@ -59,47 +59,12 @@ pub(crate) fn bare(number: &[u8]) -> &[u8] {
     &number[number.iter().take_while(|byte| **byte == 0).count()..]
 }
 
-/// From when to when it counts.
-pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<(UnixTime, UnixTime)> {
-    let certificate = read(certificate)?;
-    let validity = certificate.tbs_certificate().validity();
-    let time = |time: x509_cert::time::Time| UnixTime::since_unix_epoch(time.to_unix_duration());
-    Some((time(validity.not_before), time(validity.not_after)))
-}
-
-/// What it is for; nothing if it does not say.
-pub(crate) fn usages(certificate: &CertificateDer<'_>) -> Option<Vec<Vec<usize>>> {
-    let certificate = read(certificate)?;
-    let usages = certificate.tbs_certificate().get_extension::<ExtendedKeyUsage>().ok()?;
-    let arcs = |usage: &ObjectIdentifier| usage.arcs().map(|arc| arc as usize).collect();
-    Some(usages.map_or(Vec::new(), |(_, usages)| usages.0.iter().map(arcs).collect()))
-}
-
 /// Whether it is of version 3 and does not say that it is an authority.
 pub(crate) fn is_plain(certificate: &CertificateDer<'_>) -> bool {
     read(certificate).is_none_or(|certificate| {
         let body = certificate.tbs_certificate();
         let is_authority = matches!(body.get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if constraints.ca);
         body.version() == Version::V3 && !is_authority
-    })
-}
-
-/// Why a trusted certificate may sign no others, if so: it says that it is no authority, or what else it is for. One that says nothing may,
-/// as those of version 1 do.
-pub(crate) fn signs_none(certificate: &CertificateDer<'_>) -> Option<String> {
-    let certificate = read(certificate)?;
-    let body = certificate.tbs_certificate();
-    let is_authority = match body.get_extension::<BasicConstraints>() {
-        Ok(Some((_, constraints))) => constraints.ca,
-        _ => matches!(body.get_extension::<SubjectAltName>(), Ok(None)) && matches!(body.get_extension::<ExtendedKeyUsage>(), Ok(None)),
-    };
-    let only_else = matches!(body.get_extension::<KeyUsage>(), Ok(Some((_, usage))) if !usage.key_cert_sign());
-    (!is_authority || only_else).then(|| {
-        format!(
-            "`{}`, which signed it, is trusted for itself only: an authority has basicConstraints CA:TRUE, and keyCertSign if it has a \
-             keyUsage",
-            body.subject()
-        )
     })
 }
 

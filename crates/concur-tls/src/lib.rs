@@ -18,6 +18,8 @@
 //! What is not here: whether TLS is used (the addresses say so), HTTP, and what a user may do.
 
 #[cfg(feature = "connections")]
+mod chain;
+#[cfg(feature = "connections")]
 mod crypto;
 #[cfg(feature = "connections")]
 mod dial;
@@ -45,6 +47,8 @@ mod suites;
 mod trust;
 #[cfg(feature = "connections")]
 mod verify;
+#[cfg(feature = "connections")]
+mod x509;
 
 use std::path::PathBuf;
 

@@ -1,43 +1,39 @@
-//! Who is trusted, and whether a certificate leads there, judged as Go's TLS judges it, which etcd and its clients have.
+//! `Trust` holds the trusted certificates and verifies chains against them by the rules of Go's `crypto/x509`, which etcd uses.
 //!
-//! webpki judges chains. What Go takes beyond it is seen to here: a certificate that is itself among those trusted needs nobody's
-//! signature, so that one which signed itself does for everybody; a certificate may say that it is an authority, or be of version 1, and
-//! still stand at the end of a chain ([`Restated`]); and one that is for any usage is for this one.
+//! webpki builds the candidate chains, and [`chain`] applies the rules that webpki lacks to each. One valid chain is enough, so an
+//! expired root does no harm beside its renewal. Go also accepts more than webpki: a leaf that is itself trusted needs no signature,
+//! a leaf may be a CA or of version 1 ([`Restated`]), and `anyExtendedKeyUsage` allows every usage.
 //!
-//! A trusted certificate that is no authority counts for itself only: whoever has its key makes no others.
-//!
-//! Not here: names, and certificates that were revoked.
+//! Host names and revocation are checked in `verify`.
 
 use crate::restate::Restated;
-use crate::{TlsError, files, inspect};
+use crate::x509::{self, Certificate};
+use crate::{TlsError, chain, files, inspect};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use rustls::{CertificateError, DistinguishedName, Error, ExtendedKeyPurpose, OtherError, RootCertStore};
+use std::cell::OnceCell;
 use std::path::Path;
 use std::sync::Arc;
-use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage};
-
-/// The usage that stands for all of them (RFC 5280 §4.2.1.12).
-const ANY_USAGE: [usize; 5] = [2, 5, 29, 37, 0];
+use std::time::Duration;
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, VerifiedPath};
 
 /// The certificates of a chain that are looked at to say why it is refused: strangers send as many as they like.
 const EXPLAINED_MAX: usize = 8;
 
-/// Those trusted.
+/// The trusted certificates. All fields list them in the same order.
 #[derive(Debug)]
 pub(crate) struct Trust {
-    /// The ones that may sign others.
-    authorities: RootCertStore,
-    /// All of them, which count for themselves.
+    anchors: RootCertStore,
     certificates: Vec<CertificateDer<'static>>,
-    /// The name of each, which callers are told.
+    /// The subjects, which a listener sends to its clients.
     subjects: Vec<DistinguishedName>,
 }
 
 impl Trust {
     /// Those of a file, or the operating system's.
     pub(crate) fn read(file: &Path) -> Result<Self, TlsError> {
-        let mut trust = Self { authorities: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
+        let mut trust = Self { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
         if file.as_os_str().is_empty() {
             let loaded = rustls_native_certs::load_native_certs();
             // A system's collection has some that nobody reads any more.
@@ -58,9 +54,7 @@ impl Trust {
         let mut read = RootCertStore::empty();
         read.add(certificate.clone())?;
         self.subjects.extend(read.subjects());
-        if inspect::signs_none(&certificate).is_none() {
-            self.authorities.extend(read.roots);
-        }
+        self.anchors.extend(read.roots);
         self.certificates.push(certificate);
         Ok(())
     }
@@ -85,13 +79,36 @@ impl Trust {
         if let Some(why) = inspect::weak_key(shown) {
             return Err(refused(why));
         }
+        let leaf = Certificate::decode(shown).map_err(|reason| refused(format!("the certificate {reason}")))?;
+        chain::check_critical_extensions(&leaf).map_err(|reason| refused(format!("the certificate `{}` {reason}", leaf.name())))?;
+        // Go ends the handshake at a malformed certificate, even if no chain needs it.
+        let intermediates: Result<Vec<_>, _> = others.iter().map(|der| Certificate::decode(der)).collect();
+        let intermediates = intermediates.map_err(|reason| refused(format!("a certificate in the chain {reason}")))?;
         if self.certificates.iter().any(|trusted| trusted == shown) {
-            return counts_by_itself(shown, now, &usage).map_err(told);
+            return check_pinned(&leaf, now, &usage).map_err(told);
         }
+        // webpki's errors cannot carry a message, so the first reason is stored here.
+        let refusal = OnceCell::new();
+        let check_path = |path: &VerifiedPath<'_>| {
+            let mut decoded = vec![&leaf];
+            for intermediate in path.intermediate_certificates() {
+                let index = others.iter().position(|der| *der == intermediate.der()).ok_or(webpki::Error::UnknownIssuer)?;
+                decoded.push(&intermediates[index]);
+            }
+            // By address: a root and its renewal are equal as anchors.
+            let index = self.anchors.roots.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
+            let root = Certificate::decode(&self.certificates[index.ok_or(webpki::Error::UnknownIssuer)?]);
+            let root = root.map_err(|reason| format!("the trusted CA certificate {reason}"));
+            root.and_then(|root| chain::check(&decoded, &root, now, &usage)).map_err(|reason| {
+                refusal.get_or_init(|| reason);
+                webpki::Error::UnknownIssuer
+            })
+        };
         let checks: Vec<_> = algorithms.all.iter().map(|algorithm| restated.checked_by(*algorithm)).collect();
         let checks: Vec<&dyn SignatureVerificationAlgorithm> = checks.iter().map(|check| check as _).collect();
-        let verified = certificate.verify_for_usage(&checks, &self.authorities.roots, others, now, For(usage), None, None);
-        verified.map(drop).map_err(|error| self.explain(&error, shown, others).map_or_else(|| told(error), refused))
+        let verified = certificate.verify_for_usage(&checks, &self.anchors.roots, others, now, For(usage), None, Some(&check_path));
+        let Err(error) = verified else { return Ok(()) };
+        Err(refusal.into_inner().or_else(|| self.explain(&error, shown, others)).map_or_else(|| told(error), refused))
     }
 
     /// Why a chain that looks right does not lead to an authority.
@@ -100,9 +117,8 @@ impl Trust {
         let chain: Vec<_> = std::iter::once(shown).chain(others).take(EXPLAINED_MAX).collect();
         let issuers: Vec<_> = chain.iter().filter_map(|one| inspect::issuer(one)).collect();
         let signed = |subject: &DistinguishedName| issuers.iter().any(|issuer| issuer.as_slice() == subject.as_ref());
-        let mut signers = self.certificates.iter().zip(&self.subjects).filter(|(_, subject)| signed(subject)).map(|(signer, _)| signer);
+        let signers = self.certificates.iter().zip(&self.subjects).filter(|(_, subject)| signed(subject)).map(|(signer, _)| signer);
         match error {
-            Said::UnknownIssuer => signers.find_map(inspect::signs_none),
             Said::InvalidSignatureForPublicKey
             | Said::UnsupportedSignatureAlgorithmContext(_)
             | Said::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
@@ -114,16 +130,16 @@ impl Trust {
     }
 }
 
-/// Refuses a trusted certificate that does not count now, or not for this.
-fn counts_by_itself(certificate: &CertificateDer<'_>, now: UnixTime, usage: &KeyUsage) -> Result<(), webpki::Error> {
-    let (not_before, not_after) = inspect::validity(certificate).ok_or(webpki::Error::BadDer)?;
+/// Checks the dates and the extended key usage of a leaf that is itself trusted.
+fn check_pinned(leaf: &Certificate, now: UnixTime, usage: &KeyUsage) -> Result<(), webpki::Error> {
+    let [not_before, not_after] = [leaf.not_before_secs, leaf.not_after_secs].map(Duration::from_secs).map(UnixTime::since_unix_epoch);
     if now < not_before {
         return Err(webpki::Error::CertNotValidYet { time: now, not_before });
     }
     if now > not_after {
         return Err(webpki::Error::CertExpired { time: now, not_after });
     }
-    check_usage(usage, inspect::usages(certificate).ok_or(webpki::Error::BadDer)?)
+    check_usage(usage, leaf.extended_key_usages.iter().map(|usage| x509::arcs(usage)).collect())
 }
 
 /// What a certificate must be for, if it says what it is for.
@@ -137,8 +153,7 @@ impl ExtendedKeyUsageValidator for For {
 }
 
 fn check_usage(usage: &KeyUsage, present: Vec<Vec<usize>>) -> Result<(), webpki::Error> {
-    let allows = |one: &Vec<usize>| *one == ANY_USAGE || one.iter().copied().eq(usage.oid_values());
-    if present.is_empty() || present.iter().any(allows) {
+    if chain::allows_usage(&present, usage) {
         return Ok(());
     }
     let context = webpki::RequiredEkuNotFoundContext { required: *usage, present };
@@ -197,6 +212,21 @@ fn purpose(usage: Vec<usize>) -> ExtendedKeyPurpose {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A listener or dialer cannot load such a certificate as its own, so the integration tests cannot present it.
+    #[test]
+    fn a_leaf_with_an_unknown_critical_extension_is_refused_even_if_pinned() {
+        let mut extension = rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+        extension.set_criticality(true);
+        let mut parameters = rcgen::CertificateParams::default();
+        parameters.custom_extensions.push(extension);
+        let leaf = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let mut trust = Trust { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
+        trust.add(leaf.der().clone()).unwrap();
+        let algorithms = crate::crypto::provider().signature_verification_algorithms;
+        let refusal = trust.verify(leaf.der(), &[], UnixTime::now(), KeyUsage::client_auth(), algorithms).unwrap_err();
+        assert!(refusal.to_string().contains("CriticalExtension"), "{refusal}");
+    }
 
     #[test]
     fn what_is_too_old_is_refused_in_words() {

@@ -1,5 +1,6 @@
 //! Integration tests of TLS listeners and clients.
 
 mod as_etcd;
+mod chains;
 mod common;
 mod tls;

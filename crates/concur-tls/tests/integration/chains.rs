@@ -1,0 +1,228 @@
+//! Listeners and dialers accept and refuse the same certificate chains as Go's `crypto/x509`.
+
+use crate::common::{Authority, Scratch, dial, dialer, listen, options};
+use concur_tls::{Rules, ServerTls, TlsOptions};
+use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
+use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign};
+use rcgen::{
+    BasicConstraints, CertificateParams, CustomExtension, DnType, GeneralSubtree, IsCa, Issuer, KeyPair, NameConstraints, SerialNumber,
+    date_time_ymd,
+};
+use x509_cert::der::asn1::Any as DerValue;
+use x509_cert::der::{Decode, Encode};
+
+/// A change to a valid certificate.
+type Change = fn(&mut CertificateParams);
+
+const VALID: Change = |_| ();
+const EXPIRED: Change = |p| p.not_after = date_time_ymd(2001, 1, 1);
+const FUTURE: Change = |p| p.not_before = date_time_ymd(4000, 1, 1);
+const NO_BASIC_CONSTRAINTS: Change = |p| p.is_ca = IsCa::NoCa;
+const NOT_CA: Change = |p| p.is_ca = IsCa::ExplicitNoCa;
+const PATH_LENGTH_0: Change = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+const PATH_LENGTH_1: Change = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+const NO_CERT_SIGN: Change = |p| p.key_usages = vec![DigitalSignature];
+const UNKNOWN_CRITICAL: Change = |p| extend(p, &[1, 2, 3, 4], true, &[5, 0]);
+const POLICY_A: Change = |p| extend(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
+const POLICY_B: Change = |p| extend(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 2]);
+const ANY_POLICY: Change = |p| extend(p, &[2, 5, 29, 32], false, &[0x30, 8, 0x30, 6, 6, 4, 0x55, 0x1d, 0x20, 0]);
+const REQUIRES_POLICY_A: Change = |p| {
+    POLICY_A(p);
+    extend(p, &[2, 5, 29, 36], false, &[0x30, 3, 0x80, 1, 0]);
+};
+const MAPS_POLICY_A_TO_B: Change = |p| {
+    REQUIRES_POLICY_A(p);
+    extend(p, &[2, 5, 29, 33], false, &[0x30, 10, 0x30, 8, 6, 2, 0x2a, 1, 6, 2, 0x2a, 2]);
+};
+
+/// Whether a chain is accepted from a client, and from a server.
+const ACCEPTED: (bool, bool) = (true, true);
+const REFUSED: (bool, bool) = (false, false);
+
+#[tokio::test]
+async fn roots_and_intermediates_follow_the_same_rules() {
+    let cases: [(&str, Change, _); 19] = [
+        ("valid", VALID, ACCEPTED),
+        ("expired", EXPIRED, REFUSED),
+        ("future", FUTURE, REFUSED),
+        ("no-basic-constraints", NO_BASIC_CONSTRAINTS, REFUSED),
+        ("not-ca", NOT_CA, REFUSED),
+        ("no-cert-sign", NO_CERT_SIGN, REFUSED),
+        ("cert-sign", |p| p.key_usages = vec![KeyCertSign], ACCEPTED),
+        ("client-auth", |p| p.extended_key_usages = vec![ClientAuth], (true, false)),
+        ("server-auth", |p| p.extended_key_usages = vec![ServerAuth], (false, true)),
+        ("any-usage", |p| p.extended_key_usages = vec![Any], ACCEPTED),
+        ("unknown-critical", UNKNOWN_CRITICAL, REFUSED),
+        ("unknown-non-critical", |p| extend(p, &[1, 2, 3, 4], false, &[5, 0]), ACCEPTED),
+        ("permitted-name", |p| constrain(p, &["localhost"], &[]), ACCEPTED),
+        ("other-permitted-name", |p| constrain(p, &["example.test"], &[]), REFUSED),
+        ("excluded-name", |p| constrain(p, &[], &["localhost"]), REFUSED),
+        ("critical-oid-constraint", |p| extend(p, &[2, 5, 29, 30], true, &[0x30, 8, 0xa0, 6, 0x30, 4, 0x88, 2, 0x2a, 1]), REFUSED),
+        ("long-serial", |p| p.serial_number = Some(SerialNumber::from_slice(&[1; 24])), ACCEPTED),
+        (
+            "long-serial-not-ca",
+            |p| {
+                p.serial_number = Some(SerialNumber::from_slice(&[1; 24]));
+                NOT_CA(p);
+            },
+            REFUSED,
+        ),
+        ("duplicate-extension", |p| [POLICY_A, POLICY_B].iter().for_each(|change| change(p)), REFUSED),
+    ];
+    for (name, change, expected) in cases {
+        assert_chain(&format!("root-{name}"), &[change], &[], VALID, expected).await;
+        assert_chain(&format!("intermediate-{name}"), &[VALID], &[&[change]], VALID, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn roots_may_have_old_dates_and_critical_policies() {
+    assert_chain("root-from-1960", &[|p| p.not_before = date_time_ymd(1960, 1, 1)], &[], VALID, ACCEPTED).await;
+    let critical_policy: Change = |p| extend(p, &[2, 5, 29, 32], true, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
+    assert_chain("root-critical-policy", &[critical_policy], &[], VALID, ACCEPTED).await;
+}
+
+#[tokio::test]
+async fn path_length_limits_the_intermediates() {
+    assert_chain("length-0-of-0", &[PATH_LENGTH_0], &[], VALID, ACCEPTED).await;
+    assert_chain("length-1-of-0", &[PATH_LENGTH_0], &[&[VALID]], VALID, REFUSED).await;
+    assert_chain("length-1-of-1", &[PATH_LENGTH_1], &[&[PATH_LENGTH_0]], VALID, ACCEPTED).await;
+    assert_chain("length-2-of-1", &[PATH_LENGTH_1], &[&[VALID], &[VALID]], VALID, REFUSED).await;
+    assert_chain("length-of-intermediate", &[VALID], &[&[PATH_LENGTH_0], &[VALID]], VALID, REFUSED).await;
+}
+
+#[tokio::test]
+async fn one_valid_chain_is_enough() {
+    assert_chain("renewed-root-last", &[EXPIRED, VALID], &[], VALID, ACCEPTED).await;
+    assert_chain("renewed-root-first", &[VALID, EXPIRED], &[], VALID, ACCEPTED).await;
+    assert_chain("no-valid-root", &[EXPIRED, FUTURE, NOT_CA], &[], VALID, REFUSED).await;
+    assert_chain("root-with-longer-path", &[PATH_LENGTH_0, PATH_LENGTH_1], &[&[VALID]], VALID, ACCEPTED).await;
+    assert_chain("renewed-intermediate", &[VALID], &[&[EXPIRED, NO_CERT_SIGN, VALID]], VALID, ACCEPTED).await;
+}
+
+#[tokio::test]
+async fn leaves_are_checked() {
+    let cases: [(&str, Change, _); 5] = [
+        ("expired", EXPIRED, REFUSED),
+        ("future", FUTURE, REFUSED),
+        ("client-auth", |p| p.extended_key_usages = vec![ClientAuth], (true, false)),
+        ("ca", PATH_LENGTH_0, ACCEPTED),
+        (
+            "critical-unsupported-name",
+            |p| {
+                p.subject_alt_names.clear();
+                extend(p, &[2, 5, 29, 17], true, &[0x30, 4, 0x88, 2, 0x2a, 1]);
+            },
+            REFUSED,
+        ),
+    ];
+    for (name, change, expected) in cases {
+        assert_chain(&format!("leaf-{name}"), &[VALID], &[], change, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_required_policy_must_hold_along_the_chain() {
+    assert_chain("policy-not-required", &[VALID], &[&[POLICY_A]], POLICY_B, ACCEPTED).await;
+    assert_chain("policy-present", &[VALID], &[&[REQUIRES_POLICY_A]], POLICY_A, ACCEPTED).await;
+    assert_chain("policy-any", &[VALID], &[&[REQUIRES_POLICY_A]], ANY_POLICY, ACCEPTED).await;
+    assert_chain("policy-absent", &[VALID], &[&[REQUIRES_POLICY_A]], VALID, REFUSED).await;
+    assert_chain("policy-other", &[VALID], &[&[REQUIRES_POLICY_A]], POLICY_B, REFUSED).await;
+    assert_chain("policy-mapped", &[VALID], &[&[MAPS_POLICY_A_TO_B]], POLICY_B, ACCEPTED).await;
+    assert_chain("policy-mapped-away", &[VALID], &[&[MAPS_POLICY_A_TO_B]], POLICY_A, REFUSED).await;
+    assert_chain("policy-required-by-root", &[REQUIRES_POLICY_A], &[], VALID, ACCEPTED).await;
+}
+
+#[tokio::test]
+async fn a_pinned_certificate_does_not_vouch_for_its_reissued_copy() {
+    let key = KeyPair::generate().unwrap();
+    let [pinned, copy] = [PATH_LENGTH_0, PATH_LENGTH_1].map(|change| leaf_parameters(change).self_signed(&key).unwrap().pem());
+    assert_files("pinned", &pinned, &pinned, &key, ACCEPTED).await;
+    assert_files("pinned-copy", &pinned, &copy, &key, REFUSED).await;
+    assert_files("pinned-malformed-extra", &pinned, &(pinned.clone() + &pem(&[0x30, 0, 0])), &key, REFUSED).await;
+}
+
+#[tokio::test]
+async fn a_version_1_root_may_sign_until_it_expires() {
+    for (name, change, expected) in [("version-1-root", VALID, ACCEPTED), ("version-1-root-expired", EXPIRED, REFUSED)] {
+        let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let root = ca_parameters("root", change);
+        // A root's own signature is never verified, so its version and extensions can be cut out.
+        let mut parts = Vec::<DerValue>::from_der(root.self_signed(&root_key).unwrap().der()).unwrap();
+        let body = parts[0].decode_as::<Vec<DerValue>>().unwrap()[1..7].to_vec();
+        parts[0] = DerValue::from_der(&body.to_der().unwrap()).unwrap();
+        let leaf = leaf_parameters(VALID).signed_by(&key, &Issuer::new(root, root_key)).unwrap();
+        assert_files(name, &pem(&parts.to_der().unwrap()), &leaf.pem(), &key, expected).await;
+    }
+}
+
+/// Builds a chain from the root down and checks the verdicts. Each CA has one key, and one certificate for each change.
+async fn assert_chain(name: &str, roots: &[Change], intermediates: &[&[Change]], leaf: Change, expected: (bool, bool)) {
+    let key = KeyPair::generate().unwrap();
+    let trusted: String = roots.iter().map(|change| ca_parameters("root", *change).self_signed(&key).unwrap().pem()).collect();
+    let mut issuer = Issuer::new(ca_parameters("root", VALID), key);
+    let mut chain = String::new();
+    for (depth, changes) in intermediates.iter().enumerate() {
+        let (name, key) = (format!("intermediate-{depth}"), KeyPair::generate().unwrap());
+        chain.extend(changes.iter().map(|change| ca_parameters(&name, *change).signed_by(&key, &issuer).unwrap().pem()));
+        issuer = Issuer::new(ca_parameters(&name, VALID), key);
+    }
+    let key = KeyPair::generate().unwrap();
+    let chain = leaf_parameters(leaf).signed_by(&key, &issuer).unwrap().pem() + &chain;
+    assert_files(name, &trusted, &chain, &key, expected).await;
+}
+
+/// Presents a chain to a listener and to a dialer, both of which trust `trusted`.
+async fn assert_files(name: &str, trusted: &str, chain: &str, key: &KeyPair, expected: (bool, bool)) {
+    let scratch = Scratch::new(&format!("chain-{name}"));
+    let write = |file: &str, text: &str| {
+        std::fs::write(scratch.0.join(file), text).unwrap();
+        scratch.0.join(file)
+    };
+    let (tested, trusted_ca_file) = ((write("chain.pem", chain), write("key.pem", &key.serialize_pem())), write("trusted.pem", trusted));
+    let ca = Authority::new(&scratch.0, "other");
+    let verifier = TlsOptions { trusted_ca_file, ..options(&ca.sign("verifier", "verifier", "localhost", 1), None) };
+    let presenter = options(&tested, Some(&ca));
+    let connect = async |server: &TlsOptions, client: &TlsOptions| {
+        let (address, _names) = listen(ServerTls::new(server.clone(), Rules::default()).unwrap()).await;
+        dial(&dialer(client.clone()), address).await.map(drop)
+    };
+    let (as_client, as_server) = (connect(&verifier, &presenter).await, connect(&presenter, &verifier).await);
+    assert_eq!((as_client.is_ok(), as_server.is_ok()), expected, "{name}: {as_client:?}, {as_server:?}");
+}
+
+fn ca_parameters(name: &str, change: Change) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    change(&mut parameters);
+    parameters
+}
+
+fn leaf_parameters(change: Change) -> CertificateParams {
+    let mut parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    parameters.distinguished_name.push(DnType::CommonName, "leaf");
+    change(&mut parameters);
+    parameters
+}
+
+fn extend(parameters: &mut CertificateParams, id: &[u64], critical: bool, der: &[u8]) {
+    let mut extension = CustomExtension::from_oid_content(id, der.to_vec());
+    extension.set_criticality(critical);
+    parameters.custom_extensions.push(extension);
+}
+
+fn constrain(parameters: &mut CertificateParams, permitted: &[&str], excluded: &[&str]) {
+    let subtrees = |names: &[&str]| names.iter().map(|name| GeneralSubtree::DnsName((*name).into())).collect();
+    parameters.name_constraints = Some(NameConstraints { permitted_subtrees: subtrees(permitted), excluded_subtrees: subtrees(excluded) });
+}
+
+fn pem(der: &[u8]) -> String {
+    const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let mut text = String::new();
+    for chunk in der.chunks(3) {
+        let bits = (0..3).fold(0, |bits, index| bits << 8 | usize::from(chunk.get(index).copied().unwrap_or(0)));
+        text.extend((0..4).map(|index| if index <= chunk.len() { char::from(ALPHABET[bits >> (18 - 6 * index) & 63]) } else { '=' }));
+    }
+    format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
+}
