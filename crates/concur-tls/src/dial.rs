@@ -7,6 +7,7 @@ use crate::{Rules, Stream, TlsError, TlsOptions, listen};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
@@ -104,5 +105,7 @@ fn configuration(certificate: &Path, key: &Path, ca: &Path, skip: bool, rules: &
         builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))
     };
     configuration.alpn_protocols = vec![b"h2".to_vec()];
+    // rustls does not verify the server of a resumed session. etcd's dialers do not resume either.
+    configuration.resumption = Resumption::disabled();
     Ok(configuration)
 }

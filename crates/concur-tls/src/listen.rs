@@ -5,6 +5,7 @@ use crate::revoked::Revoked;
 use crate::trust::Trust;
 use crate::verify::Callers;
 use crate::{ClientName, Rules, Stream, TlsError, TlsOptions, inspect, pem};
+use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, InconsistentKeys, OtherError, ServerConfig};
@@ -96,13 +97,20 @@ fn said(error: &std::io::Error) -> String {
 fn configuration(options: &TlsOptions, rules: &Rules) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
     let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
-    let builder = match verifier(options, rules)? {
+    let verifier = verifier(options, rules)?;
+    let verifies_clients = verifier.is_some();
+    let builder = match verifier {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
     let shown = pair(&options.cert_file, &options.key_file, rules)?;
     let mut configuration = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
     configuration.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    if verifies_clients {
+        // rustls does not verify the certificate of a resumed session, and renews its tickets, so it could outlive the chain forever.
+        configuration.session_storage = Arc::new(NoServerSessionStorage {});
+        configuration.send_tls13_tickets = 0;
+    }
     Ok(configuration)
 }
 
