@@ -2,7 +2,7 @@
 
 use crate::files::Kept;
 use crate::trust::Trust;
-use crate::verify::{Anyone, Servers};
+use crate::verify::{AllowedNames, Anyone, Servers};
 use crate::{Rules, Stream, TlsError, TlsOptions, listen};
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -30,6 +30,7 @@ impl Dialer {
     /// `skip_verification`, it takes any server.
     pub fn new(options: TlsOptions, rules: Rules, skip_verification: bool) -> Result<Self, TlsError> {
         rules.check()?;
+        let allowed = AllowedNames::new(&options);
         let shown = if options.client_cert_file.as_os_str().is_empty() && options.client_key_file.as_os_str().is_empty() {
             (options.cert_file, options.key_file)
         } else {
@@ -38,7 +39,7 @@ impl Dialer {
         let authorities = options.trusted_ca_file;
         let skip = skip_verification || (options.auto && authorities.as_os_str().is_empty());
         let files = vec![shown.0.clone(), shown.1.clone(), authorities.clone()];
-        let kept = Kept::new(files, move || configuration(&shown.0, &shown.1, &authorities, skip, &rules))?;
+        let kept = Kept::new(files, move || configuration(&shown.0, &shown.1, &authorities, skip, &allowed, &rules))?;
         Ok(Self(Some(Arc::new(kept))))
     }
 
@@ -67,7 +68,9 @@ impl Dialer {
             return Ok(kept.get());
         }
         let none = Path::new("");
-        configuration(none, none, none, false, &Rules::default()).map(Arc::new).map_err(io::Error::other)
+        configuration(none, none, none, false, &AllowedNames::new(&TlsOptions::default()), &Rules::default())
+            .map(Arc::new)
+            .map_err(io::Error::other)
     }
 }
 
@@ -90,13 +93,23 @@ impl Service<Uri> for Connector {
     }
 }
 
-fn configuration(certificate: &Path, key: &Path, ca: &Path, skip: bool, rules: &Rules) -> Result<ClientConfig, TlsError> {
+fn configuration(
+    certificate: &Path,
+    key: &Path,
+    ca: &Path,
+    skip: bool,
+    allowed: &AllowedNames,
+    rules: &Rules,
+) -> Result<ClientConfig, TlsError> {
     let provider = rules.provider();
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&rules.versions());
     let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
     let algorithms = provider.signature_verification_algorithms;
-    let verifier: Arc<dyn ServerCertVerifier> =
-        if skip { Arc::new(Anyone { algorithms }) } else { Arc::new(Servers { trust: Trust::read(ca)?, algorithms }) };
+    let verifier: Arc<dyn ServerCertVerifier> = if skip {
+        Arc::new(Anyone { algorithms })
+    } else {
+        Arc::new(Servers { trust: Trust::read(ca)?, allowed: allowed.clone(), algorithms })
+    };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let mut configuration = if certificate.as_os_str().is_empty() && key.as_os_str().is_empty() {
         builder.with_no_client_auth()

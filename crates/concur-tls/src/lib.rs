@@ -93,9 +93,9 @@ pub struct TlsOptions {
     pub crl_file: PathBuf,
     /// Whether listeners without a certificate make one themselves, and those who dial do not verify.
     pub auto: bool,
-    /// Common names of callers that are taken; none: all.
+    /// The common names to accept, from clients and from dialled servers. Empty: all.
     pub allowed_names: Vec<String>,
-    /// Host names of callers' certificates that are taken; none: all.
+    /// The host names to accept in the certificates of clients and of dialled servers. Empty: all.
     pub allowed_hosts: Vec<String>,
 }
 

@@ -3,7 +3,7 @@
 use crate::files::{self, Kept};
 use crate::revoked::Revoked;
 use crate::trust::Trust;
-use crate::verify::Callers;
+use crate::verify::{AllowedNames, Callers};
 use crate::{ClientName, Rules, Stream, TlsError, TlsOptions, inspect, pem};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
@@ -122,8 +122,7 @@ fn verifier(options: &TlsOptions, rules: &Rules) -> Result<Option<Arc<dyn Client
     Ok(Some(Arc::new(Callers {
         trust: Trust::read(&options.trusted_ca_file)?,
         revoked: Revoked::read(&options.crl_file)?,
-        names: options.allowed_names.clone(),
-        hosts: options.allowed_hosts.clone(),
+        allowed: AllowedNames::new(options),
         algorithms: rules.provider().signature_verification_algorithms,
     })))
 }

@@ -1,9 +1,9 @@
 //! What each side verifies of the other.
 
-use crate::inspect;
 use crate::restate::Restated;
 use crate::revoked::Revoked;
 use crate::trust::{Trust, refused};
+use crate::{TlsOptions, inspect};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -45,13 +45,23 @@ macro_rules! signatures {
 pub(crate) struct Callers {
     pub(crate) trust: Trust,
     pub(crate) revoked: Revoked,
-    pub(crate) names: Vec<String>,
-    pub(crate) hosts: Vec<String>,
+    pub(crate) allowed: AllowedNames,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Callers {
-    fn check_names(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+/// The common names and host names that the other side's certificate may have. An empty list allows all.
+#[derive(Debug, Clone)]
+pub(crate) struct AllowedNames {
+    names: Vec<String>,
+    hosts: Vec<String>,
+}
+
+impl AllowedNames {
+    pub(crate) fn new(options: &TlsOptions) -> Self {
+        Self { names: options.allowed_names.clone(), hosts: options.allowed_hosts.clone() }
+    }
+
+    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         if !self.names.is_empty() {
             let name = inspect::common_name(certificate).unwrap_or_default();
             if !self.names.contains(&name) {
@@ -86,17 +96,18 @@ impl ClientCertVerifier for Callers {
         if std::iter::once(end_entity).chain(intermediates).any(|shown| self.revoked.has(shown)) {
             return Err(CertificateError::Revoked.into());
         }
-        self.check_names(end_entity)?;
+        self.allowed.check(end_entity)?;
         Ok(ClientCertVerified::assertion())
     }
 
     signatures!();
 }
 
-/// Takes servers whose certificates are trusted and for the name that was dialled.
+/// Takes servers whose certificates are trusted, for the name that was dialled, and whose names are allowed.
 #[derive(Debug)]
 pub(crate) struct Servers {
     pub(crate) trust: Trust,
+    pub(crate) allowed: AllowedNames,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -111,6 +122,7 @@ impl ServerCertVerifier for Servers {
     ) -> Result<ServerCertVerified, Error> {
         self.trust.verify(end_entity, intermediates, now, KeyUsage::server_auth(), self.algorithms)?;
         verify_server_name(&ParsedCertificate::try_from(Restated::of(end_entity).certificate())?, server_name)?;
+        self.allowed.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -170,3 +170,17 @@ fn wrong_files_are_refused_with_what_to_do() {
         assert!(parts.iter().all(|part| said.contains(part)), "{said}");
     }
 }
+
+#[tokio::test]
+async fn a_dialer_checks_the_allowed_names_of_the_server() {
+    let scratch = Scratch::new("server-names");
+    let ca = Authority::new(&scratch.0, "ca");
+    let pair = ca.sign("server", "server", "localhost", 1);
+    let (address, _names) = listen(ServerTls::new(options(&pair, None), Rules::default()).unwrap()).await;
+    let by_name = |name: &str| dialer(TlsOptions { allowed_names: vec![name.into()], ..options(&pair, Some(&ca)) });
+    let by_host = |host: &str| dialer(TlsOptions { allowed_hosts: vec![host.into()], ..options(&pair, Some(&ca)) });
+    dial(&by_name("server"), address).await.unwrap();
+    dial(&by_host("localhost"), address).await.unwrap();
+    dial(&by_name("other"), address).await.expect_err("a common name that is not allowed");
+    dial(&by_host("other.test"), address).await.expect_err("a host name that is not allowed");
+}
