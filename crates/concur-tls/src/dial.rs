@@ -6,13 +6,12 @@ use crate::verify::{AllowedNames, Anyone, Servers};
 use crate::{Rules, Stream, TlsError, TlsOptions, listen};
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use std::io;
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,24 +22,14 @@ use tower_service::Service;
 /// Connects: to `https://` by TLS, to whatever else in the clear. The default one trusts the operating system's authorities and shows no
 /// certificate.
 #[derive(Debug, Clone, Default)]
-pub struct Dialer(Option<Arc<Kept<ClientConfig>>>);
+pub struct Dialer(Option<Arc<Settings>>);
 
 impl Dialer {
     /// One that trusts the authorities of `options` and shows its certificate. With `auto` and no authorities, or with
     /// `skip_verification`, it takes any server.
     pub fn new(options: TlsOptions, rules: Rules, skip_verification: bool) -> Result<Self, TlsError> {
         rules.check()?;
-        let allowed = AllowedNames::new(&options);
-        let shown = if options.client_cert_file.as_os_str().is_empty() && options.client_key_file.as_os_str().is_empty() {
-            (options.cert_file, options.key_file)
-        } else {
-            (options.client_cert_file, options.client_key_file)
-        };
-        let authorities = options.trusted_ca_file;
-        let skip = skip_verification || (options.auto && authorities.as_os_str().is_empty());
-        let files = vec![shown.0.clone(), shown.1.clone(), authorities.clone()];
-        let kept = Kept::new(files, move || configuration(&shown.0, &shown.1, &authorities, skip, &allowed, &rules))?;
-        Ok(Self(Some(Arc::new(kept))))
+        Ok(Self(Some(Arc::new(Settings::new(options, rules, skip_verification)?))))
     }
 
     /// What tonic's endpoints connect with.
@@ -59,18 +48,16 @@ impl Dialer {
         }
         let configuration = tokio::task::spawn_blocking(move || self.configuration()).await.map_err(io::Error::other)??;
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let stream = TlsConnector::from(configuration).connect(name, stream).await?;
+        let stream = TlsConnector::from(Arc::new(configuration)).connect(name, stream).await?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
-    fn configuration(&self) -> io::Result<Arc<ClientConfig>> {
-        if let Some(kept) = &self.0 {
-            return Ok(kept.get());
+    /// The configuration for one handshake, from the current files. May block on them.
+    pub(crate) fn configuration(&self) -> io::Result<ClientConfig> {
+        match &self.0 {
+            Some(settings) => Ok(settings.configuration()),
+            None => Ok(Settings::new(TlsOptions::default(), Rules::default(), false).map_err(io::Error::other)?.configuration()),
         }
-        let none = Path::new("");
-        configuration(none, none, none, false, &AllowedNames::new(&TlsOptions::default()), &Rules::default())
-            .map(Arc::new)
-            .map_err(io::Error::other)
     }
 }
 
@@ -93,32 +80,43 @@ impl Service<Uri> for Connector {
     }
 }
 
-fn configuration(
-    certificate: &Path,
-    key: &Path,
-    ca: &Path,
-    skip: bool,
-    allowed: &AllowedNames,
-    rules: &Rules,
-) -> Result<ClientConfig, TlsError> {
-    let provider = rules.provider();
-    let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&rules.versions());
-    let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
-    let algorithms = provider.signature_verification_algorithms;
-    let verifier: Arc<dyn ServerCertVerifier> = if skip {
-        Arc::new(Anyone { algorithms })
-    } else {
-        Arc::new(Servers { trust: Trust::read(ca)?, allowed: allowed.clone(), algorithms })
-    };
-    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-    let mut configuration = if certificate.as_os_str().is_empty() && key.as_os_str().is_empty() {
-        builder.with_no_client_auth()
-    } else {
-        let shown = listen::pair(certificate, key, rules)?;
-        builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))
-    };
-    configuration.alpn_protocols = vec![b"h2".to_vec()];
-    // rustls does not verify the server of a resumed session. etcd's dialers do not resume either.
-    configuration.resumption = Resumption::disabled();
-    Ok(configuration)
+/// A dialer's settings. The CA file reloads separately from the certificate, so that a broken key pair cannot keep a CA trusted.
+#[derive(Debug)]
+struct Settings {
+    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
+    /// `None` skips verification.
+    trust: Option<Kept<Trust>>,
+    allowed: AllowedNames,
+    certificate: Option<Kept<SingleCertAndKey>>,
+}
+
+impl Settings {
+    fn new(options: TlsOptions, rules: Rules, skip_verification: bool) -> Result<Self, TlsError> {
+        let builder = ClientConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
+        let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
+        let allowed = AllowedNames::new(&options);
+        let skip = skip_verification || (options.auto && options.trusted_ca_file.as_os_str().is_empty());
+        let trust = (!skip).then(|| Trust::watch(options.trusted_ca_file)).transpose()?;
+        let pairs = [[options.client_cert_file, options.client_key_file], [options.cert_file, options.key_file]];
+        let pair = pairs.into_iter().find(|pair| pair.iter().any(|file| !file.as_os_str().is_empty()));
+        let certificate = pair.map(|pair| Kept::new(pair.to_vec(), move || Ok(listen::pair(&pair[0], &pair[1], &rules)?.into())));
+        Ok(Self { builder, trust, allowed, certificate: certificate.transpose()? })
+    }
+
+    fn configuration(&self) -> ClientConfig {
+        let algorithms = self.builder.crypto_provider().signature_verification_algorithms;
+        let verifier: Arc<dyn ServerCertVerifier> = match &self.trust {
+            Some(trust) => Arc::new(Servers { trust: trust.get(), allowed: self.allowed.clone(), algorithms }),
+            None => Arc::new(Anyone { algorithms }),
+        };
+        let builder = self.builder.clone().dangerous().with_custom_certificate_verifier(verifier);
+        let mut configuration = match &self.certificate {
+            Some(certificate) => builder.with_client_cert_resolver(certificate.get()),
+            None => builder.with_no_client_auth(),
+        };
+        configuration.alpn_protocols = vec![b"h2".to_vec()];
+        // rustls does not verify the server of a resumed session. etcd's dialers do not resume either.
+        configuration.resumption = Resumption::disabled();
+        configuration
+    }
 }

@@ -74,7 +74,7 @@ fn not_pem(what: &'static str, path: &Path, pem: &Pem, expected: &'static str) -
     TlsError::NotPem { what, path: path.into(), found, expected }
 }
 
-/// Which files were seen: their inode, size and time of change.
+/// The inode, size and status change time of each file. That time also changes with `chmod`, and `cp -p` cannot preserve it.
 type Stamp = Vec<Option<(u64, u64, i64, i64)>>;
 
 /// Something made from files, and made again when they changed.
@@ -119,6 +119,6 @@ impl<T> Kept<T> {
 }
 
 fn stamp(files: &[PathBuf]) -> Stamp {
-    let look = |file: &PathBuf| std::fs::metadata(file).ok().map(|data| (data.ino(), data.len(), data.mtime(), data.mtime_nsec()));
+    let look = |file: &PathBuf| std::fs::metadata(file).ok().map(|data| (data.ino(), data.len(), data.ctime(), data.ctime_nsec()));
     files.iter().map(look).collect()
 }

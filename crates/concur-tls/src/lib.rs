@@ -32,6 +32,8 @@ mod inspect;
 mod listen;
 #[cfg(feature = "connections")]
 mod pem;
+#[cfg(all(test, feature = "connections"))]
+mod reconnect_tests;
 #[cfg(feature = "connections")]
 mod restate;
 #[cfg(feature = "connections")]

@@ -5,10 +5,9 @@ use crate::revoked::Revoked;
 use crate::trust::Trust;
 use crate::verify::{AllowedNames, Callers};
 use crate::{ClientName, Rules, Stream, TlsError, TlsOptions, inspect, pem};
-use rustls::server::NoServerSessionStorage;
-use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, InconsistentKeys, OtherError, ServerConfig};
+use rustls::{CertificateError, ConfigBuilder, InconsistentKeys, OtherError, ServerConfig, WantsVerifier};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,28 +22,58 @@ const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Handshakes under way at one listener; callers beyond that are cut.
 const HANDSHAKES_MAX: usize = 512;
 
+/// The sessions that a listener stores for resumption; the oldest is evicted.
+const SESSIONS_MAX: usize = 256;
+
 /// How often callers that were refused are told of in the log.
 const TELL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What a listener shows, and whom it takes.
 #[derive(Debug)]
 pub struct ServerTls {
-    kept: Kept<ServerConfig>,
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+    identity: Kept<Identity>,
+    verification: Option<ClientVerification>,
     /// Whether callers are who their certificates say.
     authenticates: bool,
     under_way: AtomicUsize,
     told: Mutex<Option<Instant>>,
 }
 
+/// A listener's certificate and key, and the sessions that were established with them.
+struct Identity {
+    certificate: Arc<SingleCertAndKey>,
+    sessions: Arc<ServerSessionMemoryCache>,
+}
+
+/// What client certificates are verified against. Each file reloads separately, so that a broken one cannot delay a revocation.
+#[derive(Debug)]
+struct ClientVerification {
+    trust: Kept<Trust>,
+    revoked: Kept<Revoked>,
+    allowed: AllowedNames,
+}
+
 impl ServerTls {
     /// Reads everything once.
     pub fn new(options: TlsOptions, rules: Rules) -> Result<Self, TlsError> {
         rules.check()?;
-        let names = [&options.cert_file, &options.key_file, &options.trusted_ca_file, &options.crl_file];
-        let files = names.into_iter().cloned().collect();
+        let builder = ServerConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
+        let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
         let authenticates = options.client_cert_auth;
-        let kept = Kept::new(files, move || configuration(&options, &rules))?;
-        Ok(Self { kept, authenticates, under_way: AtomicUsize::new(0), told: Mutex::new(None) })
+        let verification = if authenticates || !options.trusted_ca_file.as_os_str().is_empty() {
+            let allowed = AllowedNames::new(&options);
+            let trust = Trust::watch(options.trusted_ca_file)?;
+            let revoked = Kept::new(vec![options.crl_file.clone()], move || Revoked::read(&options.crl_file))?;
+            Some(ClientVerification { trust, revoked, allowed })
+        } else {
+            None
+        };
+        let identity = Kept::new(vec![options.cert_file.clone(), options.key_file.clone()], move || {
+            let certificate = Arc::new(pair(&options.cert_file, &options.key_file, &rules)?.into());
+            Ok(Identity { certificate, sessions: ServerSessionMemoryCache::new(SESSIONS_MAX) })
+        })?;
+        Ok(Self { builder, identity, verification, authenticates, under_way: AtomicUsize::new(0), told: Mutex::new(None) })
     }
 
     /// Agrees on keys with a caller, and says who it is if that is proven; nothing if it was refused, which is logged.
@@ -58,7 +87,7 @@ impl ServerTls {
 
     async fn agree(self: Arc<Self>, stream: TcpStream) -> Result<(Stream, Option<ClientName>), String> {
         let own = self.clone();
-        let looking = tokio::task::spawn_blocking(move || own.kept.get()).await;
+        let looking = tokio::task::spawn_blocking(move || Arc::new(own.configuration())).await;
         let configuration = looking.map_err(|_| "the node is stopping".to_owned())?;
         let agreeing = TlsAcceptor::from(configuration).accept(stream);
         let agreed = tokio::time::timeout(HANDSHAKE_TIME_MAX, agreeing).await.map_err(|_| "it did not agree on keys in time".to_owned())?;
@@ -67,6 +96,30 @@ impl ServerTls {
         // Whom the certificate does not name is somebody still, who may do what nobody in particular may.
         let name = shown.map(|shown| ClientName(inspect::common_name(shown).unwrap_or_default().into()));
         Ok((Stream::Tls(Box::new(stream.into())), name))
+    }
+
+    /// The configuration for one handshake, from the current files. May block on them.
+    pub(crate) fn configuration(&self) -> ServerConfig {
+        let builder = match &self.verification {
+            Some(ClientVerification { trust, revoked, allowed }) => self.builder.clone().with_client_cert_verifier(Arc::new(Callers {
+                trust: trust.get(),
+                revoked: revoked.get(),
+                allowed: allowed.clone(),
+                algorithms: self.builder.crypto_provider().signature_verification_algorithms,
+            })),
+            None => self.builder.clone().with_no_client_auth(),
+        };
+        let identity = self.identity.get();
+        let mut configuration = builder.with_cert_resolver(identity.certificate.clone());
+        configuration.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if self.verification.is_some() {
+            // rustls does not verify the certificate of a resumed session, and renews its tickets, so it could outlive the chain forever.
+            configuration.session_storage = Arc::new(NoServerSessionStorage {});
+            configuration.send_tls13_tickets = 0;
+        } else {
+            configuration.session_storage = identity.sessions.clone();
+        }
+        configuration
     }
 
     fn tell(&self, from: SocketAddr, why: &str) {
@@ -92,39 +145,6 @@ fn said(error: &std::io::Error) -> String {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(why)))) => format!("its certificate is not taken: {why}"),
         _ => error.to_string(),
     }
-}
-
-fn configuration(options: &TlsOptions, rules: &Rules) -> Result<ServerConfig, TlsError> {
-    let builder = ServerConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
-    let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
-    let verifier = verifier(options, rules)?;
-    let verifies_clients = verifier.is_some();
-    let builder = match verifier {
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
-        None => builder.with_no_client_auth(),
-    };
-    let shown = pair(&options.cert_file, &options.key_file, rules)?;
-    let mut configuration = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
-    configuration.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    if verifies_clients {
-        // rustls does not verify the certificate of a resumed session, and renews its tickets, so it could outlive the chain forever.
-        configuration.session_storage = Arc::new(NoServerSessionStorage {});
-        configuration.send_tls13_tickets = 0;
-    }
-    Ok(configuration)
-}
-
-fn verifier(options: &TlsOptions, rules: &Rules) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
-    let named = !options.trusted_ca_file.as_os_str().is_empty();
-    if !named && !options.client_cert_auth {
-        return Ok(None);
-    }
-    Ok(Some(Arc::new(Callers {
-        trust: Trust::read(&options.trusted_ca_file)?,
-        revoked: Revoked::read(&options.crl_file)?,
-        allowed: AllowedNames::new(options),
-        algorithms: rules.provider().signature_verification_algorithms,
-    })))
 }
 
 /// A certificate with what signed it, and its key.

@@ -6,6 +6,7 @@
 //!
 //! Host names and revocation are checked in `verify`.
 
+use crate::files::Kept;
 use crate::restate::Restated;
 use crate::x509::{self, Certificate};
 use crate::{TlsError, chain, files, inspect};
@@ -13,7 +14,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use rustls::{CertificateError, DistinguishedName, Error, ExtendedKeyPurpose, OtherError, RootCertStore};
 use std::cell::OnceCell;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, VerifiedPath};
@@ -48,6 +49,11 @@ impl Trust {
             trust.add(certificate).map_err(|error| TlsError::Unusable { path: file.into(), why: error.to_string() })?;
         }
         Ok(trust)
+    }
+
+    /// Reads a file now, and again whenever it changes.
+    pub(crate) fn watch(file: PathBuf) -> Result<Kept<Self>, TlsError> {
+        Kept::new(vec![file.clone()], move || Self::read(&file))
     }
 
     fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {

@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use std::sync::Arc;
 use webpki::KeyUsage;
 
 /// Checks the signatures of a handshake, and says which there are, with the algorithms in `self.algorithms`.
@@ -43,8 +44,8 @@ macro_rules! signatures {
 /// Takes callers whose certificates are trusted and not revoked, and whose names are among those allowed.
 #[derive(Debug)]
 pub(crate) struct Callers {
-    pub(crate) trust: Trust,
-    pub(crate) revoked: Revoked,
+    pub(crate) trust: Arc<Trust>,
+    pub(crate) revoked: Arc<Revoked>,
     pub(crate) allowed: AllowedNames,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
@@ -106,7 +107,7 @@ impl ClientCertVerifier for Callers {
 /// Takes servers whose certificates are trusted, for the name that was dialled, and whose names are allowed.
 #[derive(Debug)]
 pub(crate) struct Servers {
-    pub(crate) trust: Trust,
+    pub(crate) trust: Arc<Trust>,
     pub(crate) allowed: AllowedNames,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }

@@ -1,0 +1,205 @@
+//! Tests of a second connection between the same two sides, with in-memory handshakes and an injected clock.
+
+use crate::{Dialer, Rules, ServerTls, TlsOptions, Version};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair,
+    RevokedCertParams, date_time_ymd,
+};
+use rustls::client::Resumption;
+use rustls::pki_types::UnixTime;
+use rustls::time_provider::TimeProvider;
+use rustls::{ClientConfig, ClientConnection, Connection, Error, HandshakeKind, ServerConfig, ServerConnection};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+const VERSIONS: [Version; 2] = [Version::V12, Version::V13];
+
+/// 2030-01-01, when one certificate of a test expires.
+const EXPIRY_SECS: u64 = 1_893_456_000;
+
+/// The common names of the chain, whose serial numbers are 1, 2 and 3.
+const CHAIN: [&str; 3] = ["root", "intermediate", "leaf"];
+
+#[test]
+fn a_listener_refuses_a_returning_client_after_any_certificate_expires() {
+    for (version, expiring) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
+        let fixture = Fixture::new("listener", version, expiring);
+        let client = fixture.resuming_client();
+        assert_eq!(handshake(client.clone(), fixture.listener.configuration(), EXPIRY_SECS), Ok(HandshakeKind::Full));
+        let error = handshake(client, fixture.listener.configuration(), EXPIRY_SECS + 1).unwrap_err();
+        assert!(error.to_string().contains("expired"), "{version:?} {expiring}: {error}");
+    }
+}
+
+#[test]
+fn a_dialer_refuses_a_known_server_after_any_certificate_expires() {
+    for (version, expiring) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
+        let fixture = Fixture::new("dialer", version, expiring);
+        let (client, server) = (fixture.dialer.configuration().unwrap(), fixture.open_listener());
+        assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_SECS), Ok(HandshakeKind::Full));
+        let error = handshake(client, server.configuration(), EXPIRY_SECS + 1).unwrap_err();
+        assert!(error.to_string().contains("expired"), "{version:?} {expiring}: {error}");
+    }
+}
+
+#[test]
+fn only_a_listener_without_client_certificates_resumes() {
+    for version in VERSIONS {
+        let fixture = Fixture::new("resumes", version, "leaf");
+        for (server, second) in [(&fixture.open_listener(), HandshakeKind::Resumed), (&fixture.listener, HandshakeKind::Full)] {
+            let client = fixture.resuming_client();
+            assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_SECS), Ok(HandshakeKind::Full));
+            assert_eq!(handshake(client, server.configuration(), EXPIRY_SECS), Ok(second), "{version:?}");
+        }
+    }
+}
+
+#[test]
+fn a_revocation_applies_while_other_files_are_broken() {
+    for (version, serial) in VERSIONS.into_iter().flat_map(|version| [(version, 2), (version, 3)]) {
+        let fixture = Fixture::new("revocation", version, "leaf");
+        let client = fixture.resuming_client();
+        handshake(client.clone(), fixture.listener.configuration(), EXPIRY_SECS).unwrap();
+        fixture.write("key", "broken");
+        fixture.write("root", "broken");
+        fixture.write("crl", &crl(&[serial]));
+        let refusal = handshake(client, fixture.listener.configuration(), EXPIRY_SECS);
+        assert_eq!(refusal, Err(rustls::CertificateError::Revoked.into()), "{version:?} {serial}");
+    }
+}
+
+#[test]
+fn a_removed_ca_is_distrusted_while_the_key_pair_is_broken() {
+    for version in VERSIONS {
+        let fixture = Fixture::new("removed", version, "leaf");
+        let (client, server) = (fixture.resuming_client(), fixture.open_listener());
+        let connect = || {
+            [
+                handshake(client.clone(), fixture.listener.configuration(), EXPIRY_SECS),
+                handshake(fixture.dialer.configuration().unwrap(), server.configuration(), EXPIRY_SECS),
+            ]
+        };
+        assert!(connect().iter().all(Result::is_ok), "{version:?}");
+        fixture.write("key", "broken");
+        fixture.write("root", &other_ca().pem());
+        assert_eq!(connect(), [(); 2].map(|()| Err(rustls::CertificateError::UnknownIssuer.into())), "{version:?}");
+    }
+}
+
+/// A listener and a dialer that present the same chain and trust its root.
+struct Fixture {
+    directory: PathBuf,
+    options: TlsOptions,
+    rules: Rules,
+    listener: ServerTls,
+    dialer: Dialer,
+}
+
+impl Fixture {
+    fn new(test: &str, version: Version, expiring: &str) -> Self {
+        let directory = std::env::temp_dir().join(format!("concur-tls-reconnect-{test}-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).unwrap();
+        let parameters = |index: usize| {
+            let mut parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
+            parameters.distinguished_name.push(DnType::CommonName, CHAIN[index]);
+            parameters.serial_number = Some((index as u64 + 1).into());
+            if CHAIN[index] != "leaf" {
+                parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            }
+            if CHAIN[index] == expiring {
+                parameters.not_after = date_time_ymd(2030, 1, 1);
+            }
+            parameters
+        };
+        let key = || KeyPair::generate().unwrap();
+        let root = CertifiedIssuer::self_signed(parameters(0), key()).unwrap();
+        let intermediate = CertifiedIssuer::signed_by(parameters(1), key(), &root).unwrap();
+        let leaf = CertifiedIssuer::signed_by(parameters(2), key(), &intermediate).unwrap();
+        let write = |name: &str, text: String| {
+            std::fs::write(directory.join(name), text).unwrap();
+            directory.join(name)
+        };
+        let options = TlsOptions {
+            cert_file: write("chain", leaf.pem() + &intermediate.pem()),
+            key_file: write("key", leaf.key().serialize_pem()),
+            trusted_ca_file: write("root", root.pem()),
+            crl_file: write("crl", crl(&[])),
+            ..TlsOptions::default()
+        };
+        let rules = Rules { version_min: version, version_max: version, ..Rules::default() };
+        let listener = ServerTls::new(options.clone(), rules.clone()).unwrap();
+        let dialer = Dialer::new(options.clone(), rules.clone(), false).unwrap();
+        Self { directory, options, rules, listener, dialer }
+    }
+
+    /// A listener that does not ask for client certificates.
+    fn open_listener(&self) -> ServerTls {
+        ServerTls::new(TlsOptions { trusted_ca_file: PathBuf::new(), ..self.options.clone() }, self.rules.clone()).unwrap()
+    }
+
+    /// A client that accepts any server and resumes whenever it can.
+    fn resuming_client(&self) -> ClientConfig {
+        let mut client = Dialer::new(self.options.clone(), self.rules.clone(), true).unwrap().configuration().unwrap();
+        client.resumption = Resumption::default();
+        client
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.directory.join(name), text).unwrap();
+    }
+}
+
+impl Drop for Fixture {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.directory);
+    }
+}
+
+#[derive(Debug)]
+struct FixedClock(u64);
+
+impl TimeProvider for FixedClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(self.0)))
+    }
+}
+
+/// Runs a handshake, including the delivery of tickets. The error is that of the side that refused.
+fn handshake(mut client: ClientConfig, mut server: ServerConfig, now_secs: u64) -> Result<HandshakeKind, Error> {
+    client.time_provider = Arc::new(FixedClock(now_secs));
+    server.time_provider = Arc::new(FixedClock(now_secs));
+    let mut sender = Connection::from(ClientConnection::new(Arc::new(client), "localhost".try_into().unwrap())?);
+    let mut receiver = Connection::from(ServerConnection::new(Arc::new(server))?);
+    while sender.wants_write() || receiver.wants_write() {
+        let mut bytes = Vec::new();
+        sender.write_tls(&mut bytes).unwrap();
+        let mut unread = bytes.as_slice();
+        while !unread.is_empty() {
+            receiver.read_tls(&mut unread).unwrap();
+            receiver.process_new_packets()?;
+        }
+        std::mem::swap(&mut sender, &mut receiver);
+    }
+    assert!(!sender.is_handshaking() && !receiver.is_handshaking());
+    Ok(sender.handshake_kind().unwrap())
+}
+
+fn other_ca() -> CertifiedIssuer<'static, KeyPair> {
+    CertifiedIssuer::self_signed(CertificateParams::default(), KeyPair::generate().unwrap()).unwrap()
+}
+
+fn crl(serials: &[u64]) -> String {
+    let revocation_time = date_time_ymd(2020, 1, 1);
+    let revoked =
+        |serial: &u64| RevokedCertParams { serial_number: (*serial).into(), revocation_time, reason_code: None, invalidity_date: None };
+    let list = CertificateRevocationListParams {
+        this_update: revocation_time,
+        next_update: date_time_ymd(2040, 1, 1),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: serials.iter().map(revoked).collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    list.signed_by(&other_ca()).unwrap().pem().unwrap()
+}
