@@ -29,6 +29,7 @@ impl Dialer {
     /// `skip_verification`, it takes any server.
     pub fn new(options: TlsOptions, rules: Rules, skip_verification: bool) -> Result<Self, TlsError> {
         rules.check()?;
+        rules.warn_of_unsupported_suites();
         Ok(Self(Some(Arc::new(Settings::new(options, rules, skip_verification)?))))
     }
 

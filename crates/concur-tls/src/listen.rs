@@ -58,6 +58,7 @@ impl ServerTls {
     /// Reads everything once.
     pub fn new(options: TlsOptions, rules: Rules) -> Result<Self, TlsError> {
         rules.check()?;
+        rules.warn_of_unsupported_suites();
         let builder = ServerConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
         let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
         let authenticates = options.client_cert_auth;

@@ -3,7 +3,27 @@
 use crate::{Rules, TlsError, Version, crypto};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{ProtocolVersion, SupportedCipherSuite, SupportedProtocolVersion};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The suites that Go's `crypto/tls` has and rustls lacks. Lists written for etcd often name them, so they are ignored, not refused.
+const UNSUPPORTED: [&str; 16] = [
+    "TLS_RSA_WITH_RC4_128_SHA",
+    "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA256",
+    "TLS_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_RSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
+];
 
 /// The registered name of a suite.
 fn name(suite: &SupportedCipherSuite) -> String {
@@ -21,18 +41,45 @@ fn is_13(suite: &SupportedCipherSuite) -> bool {
 }
 
 impl Rules {
-    /// Looks whether the suites that are listed are there, and of a version that is spoken.
+    /// Checks that every listed suite is known to Go, and that a supported suite remains for an allowed version.
     pub(crate) fn check_suites(&self) -> Result<(), TlsError> {
-        let known = ring::ALL_CIPHER_SUITES;
-        if let Some(wrong) = self.cipher_suites.iter().find(|text| !known.iter().any(|suite| is_named(suite, text))) {
-            let known = known.iter().map(name).collect::<Vec<_>>().join(", ");
-            return Err(TlsError::Unknown { what: format!("no cipher suite is called `{wrong}`"), known });
+        let supported = ring::ALL_CIPHER_SUITES;
+        let error = |what: String, filter: fn(&SupportedCipherSuite) -> bool| {
+            let known = supported.iter().filter(|suite| filter(suite)).map(name).collect::<Vec<_>>().join(", ");
+            Err(TlsError::Unknown { what, known })
+        };
+        let is_known = |text: &str| UNSUPPORTED.contains(&text) || supported.iter().any(|suite| is_named(suite, text));
+        if let Some(wrong) = self.cipher_suites.iter().find(|text| !is_known(text)) {
+            return error(format!("no cipher suite is called `{wrong}`"), |_| true);
         }
         if self.version_min == Version::V13 && !self.cipher_suites.is_empty() && !self.limits_13() {
-            let what = "cipher suites of TLS 1.2 are listed where only TLS 1.3 is spoken".to_owned();
-            return Err(TlsError::Unknown { what, known: "none that both allow".into() });
+            return error("only TLS 1.3 is allowed, and the cipher suite list has no suite for it".into(), is_13);
+        }
+        if self.version_max == Version::V12 && self.suites().all(|suite| is_13(&suite)) {
+            return error("only TLS 1.2 is allowed, and the cipher suite list has no supported suite for it".into(), |suite| !is_13(suite));
         }
         Ok(())
+    }
+
+    /// Logs the listed suites that are ignored. A node's listeners and its dialer share one list, so a repeated warning is dropped.
+    pub(crate) fn warn_of_unsupported_suites(&self) {
+        static LAST_WARNING: Mutex<String> = Mutex::new(String::new());
+        let Some(warning) = self.unsupported_suites_warning() else { return };
+        let mut last = LAST_WARNING.lock().unwrap_or_else(PoisonError::into_inner);
+        if *last != warning {
+            tracing::warn!("{warning}");
+            *last = warning;
+        }
+    }
+
+    fn unsupported_suites_warning(&self) -> Option<String> {
+        let ignored: Vec<_> = self.cipher_suites.iter().map(String::as_str).filter(|text| UNSUPPORTED.contains(text)).collect();
+        let consequence = if self.suites().all(|suite| is_13(&suite)) {
+            "No suite for TLS 1.2 remains, so only TLS 1.3 is available"
+        } else {
+            "A client that offers only these cannot connect"
+        };
+        (!ignored.is_empty()).then(|| format!("warning[C069]: ignoring unsupported cipher suites: {}. {consequence}", ignored.join(", ")))
     }
 
     /// Whether suites of TLS 1.3 are listed.
@@ -62,9 +109,36 @@ impl Rules {
 mod tests {
     use super::*;
 
+    const CBC: &str = "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA";
+    const GCM: &str = "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384";
+
+    fn rules(names: &[&str]) -> Rules {
+        Rules { cipher_suites: names.iter().map(|name| (*name).to_owned()).collect(), ..Rules::default() }
+    }
+
+    #[test]
+    fn suites_that_only_go_has_are_ignored_with_a_warning() {
+        let mixed = rules(&[&[GCM], &UNSUPPORTED[..]].concat());
+        mixed.check().unwrap();
+        assert_eq!(mixed.suites().filter(|suite| !is_13(suite)).map(|suite| name(&suite)).collect::<Vec<_>>(), [GCM]);
+        let warning = mixed.unsupported_suites_warning().unwrap();
+        assert!(UNSUPPORTED.iter().all(|name| warning.contains(name)) && !warning.contains(GCM), "{warning}");
+        assert_eq!(rules(&[GCM]).unsupported_suites_warning(), None);
+    }
+
+    #[test]
+    fn a_list_must_leave_a_suite_for_an_allowed_version() {
+        crate::Dialer::new(crate::TlsOptions::default(), rules(&[CBC]), true).unwrap();
+        assert!(rules(&[CBC]).unsupported_suites_warning().unwrap().contains("only TLS 1.3"));
+        let only_12 = |names: &[&str]| Rules { version_max: Version::V12, ..rules(names) }.check();
+        only_12(&[CBC, GCM]).unwrap();
+        only_12(&[CBC]).unwrap_err();
+        only_12(&["TLS_AES_128_GCM_SHA256"]).unwrap_err();
+        Rules { version_min: Version::V13, ..rules(&[CBC]) }.check().unwrap_err();
+    }
+
     #[test]
     fn suites_are_those_that_are_named() {
-        let rules = |names: &[&str]| Rules { cipher_suites: names.iter().map(|name| (*name).to_owned()).collect(), ..Rules::default() };
         assert_eq!(Rules::default().suites().count(), ring::ALL_CIPHER_SUITES.len());
         let one = rules(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
         assert!(one.check().is_ok());
@@ -72,7 +146,7 @@ mod tests {
         assert_eq!(one.suites().filter(is_13).count(), 3, "what TLS 1.3 has is not limited by names of TLS 1.2");
         assert_eq!(rules(&["TLS_AES_128_GCM_SHA256"]).suites().count(), 1);
         assert!(rules(&["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"]).check().is_ok(), "as Go calls it");
-        let error = rules(&["TLS_RSA_WITH_RC4_128_SHA"]).check().unwrap_err().to_string();
+        let error = rules(&["TLS_RSA_WITH_RC4_128_MD5"]).check().unwrap_err().to_string();
         assert!(error.contains("C069") && error.contains("RC4") && error.contains("TLS_AES_128_GCM_SHA256"), "{error}");
         let crossed = Rules { version_min: Version::V13, version_max: Version::V12, ..Rules::default() };
         assert!(crossed.check().is_err());
