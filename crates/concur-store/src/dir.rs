@@ -23,13 +23,14 @@
 //! These locks do not work between machines that share a directory over a network, so keep the data directory on a local disk.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use crate::files::sync_directory;
+use crate::files::{create_private_directory, create_private_file, private_options, sync_directory};
 use crate::log::{FileDisk, LogIdentity, LogOptions, files::forget_names};
 use crate::reserve::make_room;
 
@@ -247,6 +248,18 @@ impl DataDir {
         &self.identity
     }
 
+    /// A file with keys and values that other users can read, if there is one. Earlier releases left the mode to the umask.
+    pub fn exposed_file(&self) -> Option<PathBuf> {
+        let mode = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
+        // Each class of users needs to search the directories and to read the file.
+        let readers =
+            |directories: &[&Path], file: &Path| directories.iter().fold(mode(file) >> 2 & 0o011, |classes, path| classes & mode(path));
+        let log = self.log_directory();
+        let mut segments = fs::read_dir(&log).into_iter().flatten().flatten().map(|entry| entry.path());
+        let state = Some(self.state_file()).filter(|file| readers(&[&self.root], file) != 0);
+        state.or_else(|| segments.find(|file| readers(&[&self.root, &log], file) != 0))
+    }
+
     /// The directory of the log's segments.
     pub fn log_directory(&self) -> PathBuf {
         self.root.join("log")
@@ -327,7 +340,7 @@ impl DataDir {
 /// Writes a small file atomically: after a crash it holds its old content or `bytes`.
 pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
-    let mut file = File::create(&temporary)?;
+    let mut file = create_private_file(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
@@ -364,14 +377,14 @@ fn create_directory(path: &Path) -> Result<(), DirError> {
     if path.is_dir() {
         return Ok(());
     }
-    fs::create_dir_all(path).map_err(io_error("create", path))?;
+    create_private_directory(path).map_err(io_error("create", path))?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     sync_directory(parent).map_err(io_error("sync", parent))
 }
 
 fn lock(root: &Path) -> Result<File, DirError> {
     let path = root.join("lock");
-    let opened = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
+    let opened = private_options().create(true).truncate(false).write(true).open(&path);
     let file = opened.map_err(io_error("open", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),

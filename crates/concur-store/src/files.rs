@@ -1,7 +1,8 @@
 //! File operations that several modules share.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Whether an operation failed for want of room: the file system is full, or a quota or limit of this process is used up. This passes when
@@ -14,4 +15,24 @@ pub fn says_no_room(error: &io::Error) -> bool {
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     File::open(directory)?.sync_all()
+}
+
+/// Options with which a new file is accessible to its owner alone, whatever the umask is.
+pub(crate) fn private_options() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.mode(0o600);
+    options
+}
+
+/// Creates an empty file that only its owner can access. An existing file is replaced, since it would keep its mode.
+pub fn create_private_file(path: &Path) -> io::Result<File> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => private_options().write(true).create_new(true).open(path),
+    }
+}
+
+/// Creates a directory and its missing parents, accessible to their owner alone.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

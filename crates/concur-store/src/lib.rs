@@ -18,7 +18,7 @@ pub mod log;
 mod reserve;
 pub mod snapshot;
 
-pub use files::says_no_room;
+pub use files::{create_private_directory, create_private_file, says_no_room};
 
 #[cfg(test)]
 mod testing;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use crate::dir::{DataDir, DirError, io_error};
-use crate::files::{says_no_room, sync_directory};
+use crate::files::{create_private_file, says_no_room, sync_directory};
 
 /// What remains reserved for the next start.
 const START_BYTES: u64 = 2 << 20;
@@ -30,7 +30,7 @@ impl DataDir {
         if kept >= wanted {
             return Ok(kept >= bytes);
         }
-        let made = File::create(&path).and_then(|file| allocate(&file, wanted).and_then(|()| file.sync_all()));
+        let made = create_private_file(&path).and_then(|file| allocate(&file, wanted).and_then(|()| file.sync_all()));
         match made {
             Ok(()) => sync_directory(self.root()).map(|()| wanted == bytes).map_err(io_error("sync", self.root())),
             Err(error) if says_no_room(&error) => remove(self.root()).map(|_| false),

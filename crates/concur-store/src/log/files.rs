@@ -15,6 +15,7 @@
 //!
 //! Nothing here locks the files: [`DataDir`](crate::dir::DataDir) makes sure that one process owns the data directory.
 
+use crate::files::{create_private_directory, create_private_file, private_options};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -124,7 +125,7 @@ impl FileDisk {
     /// The disk in `directory`, which is created if necessary.
     pub fn open(directory: impl Into<PathBuf>) -> io::Result<FileDisk> {
         let directory = directory.into();
-        fs::create_dir_all(&directory)?;
+        create_private_directory(&directory)?;
         for entry in fs::read_dir(&directory)? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "tmp") {
@@ -275,7 +276,7 @@ impl Disk for FileDisk {
         match *newest {
             Some(before) if before == id => return Ok(()),
             Some(before) => fs::rename(name_path(directory, before), name_path(directory, id))?,
-            None => drop(File::create(name_path(directory, id))?),
+            None => drop(create_private_file(&name_path(directory, id))?),
         }
         *newest = Some(id);
         sync_directory(directory)
@@ -386,7 +387,7 @@ fn write_zeros(path: &Path, bytes: u64, direct: bool, orders: &Orders) -> io::Re
 }
 
 fn options(direct: bool) -> OpenOptions {
-    let mut options = OpenOptions::new();
+    let mut options = private_options();
     options.read(true).write(true);
     if direct {
         options.custom_flags(direct_flag());

@@ -6,6 +6,7 @@
 //!
 //! A note beside the file stays until all is verified, and is made again when a read fails. So a start after a run that found damage has no preview, and fails.
 
+use crate::files::private_options;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,7 @@ use crate::engine::paced::PacedFile;
 /// error and never makes an earlier commit current again.
 pub(super) fn checked(path: &Path, cache_bytes: usize) -> Result<(Database, PacedFile), Error> {
     caught(|| {
-        let file = PacedFile::new(File::options().read(true).write(true).create(true).truncate(false).open(path)?)?;
+        let file = PacedFile::new(private_options().read(true).write(true).create(true).truncate(false).open(path)?)?;
         let database = Builder::new().set_cache_size(cache_bytes).set_check_integrity_on_open(true).create_with_backend(file.clone())?;
         // A note that cannot be removed costs the next start time.
         drop(fs::remove_file(note(path)));
@@ -30,7 +31,7 @@ pub(super) fn checked(path: &Path, cache_bytes: usize) -> Result<(Database, Pace
 
 /// A preview, if the file is wholly packed and nothing speaks against one. If something does, [`checked`] says what.
 pub(super) fn preview(path: &Path, cache_bytes: usize) -> Option<(Database, PacedFile)> {
-    File::create_new(note(path)).ok()?;
+    private_options().write(true).create_new(true).open(note(path)).ok()?;
     let file = PacedFile::unchanging(File::open(path).ok()?).ok()?;
     let mut builder = Builder::new();
     builder.set_cache_size(cache_bytes).set_repair_callback(|repair| repair.abort());

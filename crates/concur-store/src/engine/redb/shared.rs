@@ -1,6 +1,5 @@
 //! What other threads see of the engine.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -186,5 +185,5 @@ fn state(transaction: &ReadTransaction, group: GroupId) -> Result<Option<(Map, B
 }
 
 fn noting<T>(note: &Path, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    caught(run).inspect_err(|_| drop(File::create(note)))
+    caught(run).inspect_err(|_| drop(crate::files::private_options().write(true).create(true).truncate(true).open(note)))
 }
