@@ -24,6 +24,25 @@ pub trait StateMachine: 'static {
         self.apply(command, at);
     }
 
+    /// Applies a command, or begins to, and builds only the replies in `needs`. This is the method that a replica calls. The default calls
+    /// [`apply`](Self::apply) or [`apply_unanswered`](Self::apply_unanswered).
+    ///
+    /// A machine overrides it to bound large replies, or to split a long command so that heartbeats continue. After
+    /// [`ApplyStep::Pending`] the replica calls [`continue_apply`](Self::continue_apply) until the command is done. Meanwhile it applies,
+    /// reads and stores nothing else.
+    fn begin_apply(&mut self, command: &Bytes, at: &At, needs: ReplyNeeds) -> ApplyStep {
+        if !needs.answer && needs.session_bytes_max.is_none() {
+            self.apply_unanswered(command, at);
+            return ApplyStep::done(Bytes::new());
+        }
+        ApplyStep::done(self.apply(command, at))
+    }
+
+    /// Does the next few milliseconds of work on the command that is [pending](ApplyStep::Pending).
+    fn continue_apply(&mut self) -> ApplyStep {
+        ApplyStep::done(Bytes::new())
+    }
+
     /// Shows commands that are about to be applied, so that the machine can load what they touch into the processor's cache.
     fn preload_commands(&self, _commands: &mut dyn Iterator<Item = &[u8]>) {}
 
@@ -37,6 +56,15 @@ pub trait StateMachine: 'static {
     fn awaits_time(&self) -> bool {
         false
     }
+
+    /// The allowance that new deadlines get, if the group may change it; `None` if it is always [`ELAPSED_MS_AHEAD`]. With a fixed allowance,
+    /// group time falls behind where a decision takes more than 250 ms. The value is replicated state, and starts at [`ELAPSED_MS_AHEAD`].
+    fn deadline_allowance_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Sets the [allowance](Self::deadline_allowance_ms) of the deadlines that later commands set.
+    fn set_deadline_allowance_ms(&mut self, _allowance_ms: u64) {}
 
     /// Answers a read from the current state.
     fn query(&self, query: &[u8]) -> Bytes;
@@ -99,6 +127,45 @@ pub trait StateMachine: 'static {
 
     /// A hash of the whole state. Two replicas with equal applied frontiers have equal digests.
     fn digest(&self) -> u64;
+}
+
+/// The replies that a replica needs of a command. See [`StateMachine::begin_apply`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplyNeeds {
+    /// Whether a client of this replica waits for the reply. It differs between replicas, so it must not affect the state.
+    pub answer: bool,
+    /// If the command belongs to a session: the size above which the session should keep a short reply. Equal on all replicas.
+    pub session_bytes_max: Option<usize>,
+}
+
+impl ReplyNeeds {
+    /// Needs with these fields.
+    pub fn new(answer: bool, session_bytes_max: Option<usize>) -> Self {
+        Self { answer, session_bytes_max }
+    }
+}
+
+/// The result of [`StateMachine::begin_apply`] and [`StateMachine::continue_apply`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ApplyStep {
+    /// The command is applied. A reply that is not needed may be empty.
+    Done {
+        /// The reply for the client that waits at this replica.
+        answer: Bytes,
+        /// The reply that the session keeps for a retry. It is replicated state, so all replicas must return the same bytes.
+        session_reply: Bytes,
+    },
+    /// The command needs more calls.
+    Pending,
+}
+
+impl ApplyStep {
+    /// A command whose client and session get the same reply.
+    pub fn done(reply: Bytes) -> Self {
+        Self::Done { answer: reply.clone(), session_reply: reply }
+    }
 }
 
 /// A state that is being loaded beside a state machine of type `M`. See [`StateMachine::loader`].

@@ -450,6 +450,8 @@ pub enum Floor {
     /// This replica, durably; a replica that lags further installs a snapshot. In a partial order the decision must be applied by every
     /// voter too.
     Local,
+    /// Every voter, durably. A voter that is down holds back truncation.
+    AllVoters,
 }
 
 /// What a protocol is and guarantees, as the registry prints it.
@@ -465,8 +467,7 @@ pub struct Traits {
     pub family: Family,
     /// How it orders decisions.
     pub order: Ordering,
-    /// Who must have applied a decision before the protocol may drop it. Always [`Floor::Local`], and nothing reads it: the truncation rule
-    /// follows from `order`.
+    /// Who must have applied a decision before the protocol may drop it.
     pub floor: Floor,
     /// Whether one leader proposes at a time.
     pub has_leader: bool,

@@ -46,18 +46,40 @@ pub(crate) struct Meta {
     pub(crate) alarms: BTreeSet<Alarm>,
     /// Only in an image of the second format.
     pub(crate) agreed_ms: Option<u64>,
+    /// The allowance of new deadlines, if it is not the default. Only in an image of the third format.
+    pub(crate) allowance_ms: Option<u64>,
 }
 
 pub(crate) const META_FORMAT: u8 = 1;
 /// The format of an image with group time for its leases. Programs that do not know group time refuse it.
 const META_FORMAT_AGREED: u8 = 2;
+/// The format that adds an allowance. It needs feature level 4.
+const META_FORMAT_ALLOWANCE: u8 = 3;
 
 wire_enum!(Ordering { 0 => Total, 1 => PerKey });
 
 impl Wire for Meta {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { format, ordering, revision, compacted, cursor, floor, quota_bytes, txn_ops_max, paused_ms, alarms, agreed_ms } = self;
-        if agreed_ms.is_some() { META_FORMAT_AGREED } else { *format }.put(out);
+        let Self {
+            format,
+            ordering,
+            revision,
+            compacted,
+            cursor,
+            floor,
+            quota_bytes,
+            txn_ops_max,
+            paused_ms,
+            alarms,
+            agreed_ms,
+            allowance_ms,
+        } = self;
+        let format = match (agreed_ms, allowance_ms) {
+            (None, _) => *format,
+            (Some(_), None) => META_FORMAT_AGREED,
+            (Some(_), Some(_)) => META_FORMAT_ALLOWANCE,
+        };
+        format.put(out);
         ordering.put(out);
         revision.put(out);
         compacted.put(out);
@@ -67,7 +89,10 @@ impl Wire for Meta {
         txn_ops_max.put(out);
         paused_ms.put(out);
         alarms.put(out);
-        agreed_ms.iter().for_each(|ms| ms.put(out));
+        if let Some(agreed_ms) = agreed_ms {
+            agreed_ms.put(out);
+            allowance_ms.iter().for_each(|ms| ms.put(out));
+        }
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
@@ -83,9 +108,12 @@ impl Wire for Meta {
             paused_ms: Wire::get(r)?,
             alarms: Wire::get(r)?,
             agreed_ms: None,
+            allowance_ms: None,
         };
-        if this.format == META_FORMAT_AGREED {
-            (this.format, this.agreed_ms) = (META_FORMAT, Some(Wire::get(r)?));
+        if let META_FORMAT_AGREED | META_FORMAT_ALLOWANCE = this.format {
+            this.agreed_ms = Some(Wire::get(r)?);
+            this.allowance_ms = (this.format == META_FORMAT_ALLOWANCE).then(|| Wire::get(r)).transpose()?;
+            this.format = META_FORMAT;
         }
         Ok(this)
     }
@@ -101,11 +129,11 @@ pub fn image_summary(key: &[u8], value: &Bytes) -> Result<Option<(Ordering, Revi
 }
 
 impl Kv {
-    /// What changed in the durable image since the last call.
-    pub fn changes(&mut self) -> Vec<Change> {
-        self.store.evict();
+    /// Turns the written and removed records into changes, for the next call of [`changes`](Self::changes).
+    pub(crate) fn encode_changes(&mut self) {
         let dirty = std::mem::take(&mut self.store.dirty);
-        let mut changes = Vec::with_capacity(dirty.len() + self.leases.dirty.len() + usize::from(self.meta_dirty));
+        // With room for the summary, and for the entries that the replica adds.
+        self.encoded_changes.reserve(dirty.len() + 8);
         let is_copied = |record: &Record| record.bytes().len() <= COPIED_BYTES_MAX;
         let key_bytes = |record: &Record| match self.store.ordering {
             Ordering::Total => PLACE_KEY_BYTES,
@@ -116,7 +144,7 @@ impl Kv {
             Dirty::Removed(_) => 0,
         };
         let mut buffer = BytesMut::with_capacity(dirty.iter().map(bytes).sum());
-        changes.extend(dirty.into_iter().map(|entry| match entry {
+        self.encoded_changes.extend(dirty.into_iter().map(|entry| match entry {
             Dirty::Kept(record) => {
                 let view = record.view();
                 put_image_key(self.store.ordering, view.key, (view.revision, view.sub), &mut buffer);
@@ -129,6 +157,13 @@ impl Kv {
             }
             Dirty::Removed(key) => Change { key: key.into(), value: None },
         }));
+    }
+
+    /// What changed in the durable image since the last call.
+    pub fn changes(&mut self) -> Vec<Change> {
+        self.store.evict();
+        self.encode_changes();
+        let mut changes = std::mem::take(&mut self.encoded_changes);
         changes.extend(self.auth.take_changes());
         for id in std::mem::take(&mut self.leases.dirty) {
             let value = self.leases.by_id.get(&id).map(|lease| lease.terms.to_bytes());
@@ -217,6 +252,7 @@ impl Kv {
             paused_ms: self.leases.paused_ms,
             alarms: self.alarms.clone(),
             agreed_ms: self.leases.agreed_ms,
+            allowance_ms: self.leases.raised_allowance_ms,
         }
     }
 }

@@ -62,6 +62,12 @@ impl Version {
         self.record_bytes as usize
     }
 
+    /// The length of the value, if this version of `key` is no deletion.
+    pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
+        let numbers = [self.revision.0, i64::from(self.sub), self.create.0, self.version, self.lease.0];
+        crate::Record::value_bytes(self.record_bytes(), numbers, key.len())
+    }
+
     /// What it counts towards the quota.
     pub(crate) fn size_bytes(&self) -> u64 {
         u64::from(self.record_bytes) + RECORD_OVERHEAD_BYTES

@@ -1,16 +1,21 @@
 //! The store as a whole: it applies commands and returns replies.
 
 use crate::auth::{Asker, Auth, AuthStatus};
+use crate::budget::{Budget, Oversized};
 use crate::check::{check, check_query};
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
+use crate::job::Job;
 use crate::lease::Leases;
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
 use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
 use crate::store::Store;
 use crate::stored_index::IndexWriter;
-use crate::{Config, KvError, LeaseId, Ordering, compact};
-use concur_core::Corrupt;
+use crate::{Config, KeyValue, KvError, LeaseId, Ordering, compact};
+use concur_core::{Change, Corrupt, ReplyNeeds};
 use std::collections::BTreeSet;
+
+/// What a key without a value adds to the size of an answer, beside its bytes.
+pub(crate) const KEY_OVERHEAD_BYTES: usize = RECORD_OVERHEAD_BYTES as usize;
 
 /// The replicated key-value store.
 #[derive(Debug)]
@@ -26,13 +31,28 @@ pub struct Kv {
     pub(crate) index_writer: Option<IndexWriter>,
     /// See [`Kv::started_from_index`].
     pub(crate) from_index: Result<bool, Corrupt>,
+    /// The command that is being applied in slices, and what its reply needs.
+    pub(crate) job: Option<Box<(Job, Budget, ReplyNeeds)>>,
+    /// Changes of the durable image that precede those in `store.dirty`.
+    pub(crate) encoded_changes: Vec<Change>,
 }
 
 impl Kv {
     /// An empty store.
     pub fn new(config: Config) -> Self {
         let (store, leases, auth) = (Store::new(config.ordering), Leases::default(), Auth::default());
-        Self { config, store, leases, alarms: BTreeSet::new(), auth, meta_dirty: true, index_writer: None, from_index: Ok(false) }
+        Self {
+            config,
+            store,
+            leases,
+            alarms: BTreeSet::new(),
+            auth,
+            meta_dirty: true,
+            index_writer: None,
+            from_index: Ok(false),
+            job: None,
+            encoded_changes: Vec::new(),
+        }
     }
 
     /// What it was made with, as changed since.
@@ -60,31 +80,45 @@ impl Kv {
         self.store.values.held_bytes
     }
 
-    /// Applies a command at a logged time.
+    /// Applies a command at a logged time. The reply has no size limit; [`StateMachine::apply`](concur_core::StateMachine::apply) has one.
     pub fn execute(&mut self, command: &Command, time_ms: u64) -> Reply {
-        let (asker, command) = command.apart();
-        self.store.begin();
-        let reply = self.run(asker, command, time_ms).unwrap_or_else(Reply::Refused);
-        // Decided reads commute with each other, so they leave no trace.
-        if !matches!(command, Command::Read(_)) {
-            self.compact_on(compact::A_COMMAND);
-        }
-        if self.store.ordering == Ordering::Total && !self.store.written.is_empty() {
-            self.meta_dirty = true;
-        }
-        reply
+        self.execute_within(command, time_ms, &mut Budget::unlimited())
     }
 
-    fn run(&mut self, asker: &Asker, command: &Command, time_ms: u64) -> Result<Reply, KvError> {
+    pub(crate) fn execute_within(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Reply {
+        let reply = self.begin_command(command).and_then(|command| self.run(command, time_ms, budget));
+        self.end_command(matches!(command.apart().1, Command::Read(_)));
+        reply.unwrap_or_else(Reply::Refused)
+    }
+
+    /// Checks a command, and returns it without its account.
+    pub(crate) fn begin_command<'c>(&mut self, command: &'c Command) -> Result<&'c Command, KvError> {
+        let (asker, command) = command.apart();
+        self.store.begin();
         check(command, self.config.txn_ops_max)?;
         if self.auth.is_enabled() {
             self.authorise(asker, command)?;
         }
         self.admit(command)?;
-        let reply = match command {
-            Command::Put(put) => Reply::Put(self.put(put)?),
-            Command::DeleteRange(delete) => Reply::DeleteRange(self.delete_range(delete)),
-            Command::Txn(txn) => Reply::Txn(self.txn(txn)?),
+        Ok(command)
+    }
+
+    pub(crate) fn end_command(&mut self, is_read: bool) {
+        self.store.commit();
+        // Decided reads commute with each other, so they leave no trace.
+        if !is_read {
+            self.compact_on(compact::A_COMMAND);
+        }
+        if self.store.ordering == Ordering::Total && !self.store.written.is_empty() {
+            self.meta_dirty = true;
+        }
+    }
+
+    pub(crate) fn run(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Result<Reply, KvError> {
+        Ok(match command {
+            Command::Put(put) => Reply::Put(self.put(put, budget)?),
+            Command::DeleteRange(delete) => Reply::DeleteRange(self.delete_range(delete, budget)),
+            Command::Txn(txn) => Reply::Txn(self.txn(txn, budget)?),
             Command::Compact { revision } => Reply::Done { revision: self.compact(*revision)? },
             Command::LeaseGrant { id, ttl_s } => self.lease_grant(*id, *ttl_s, time_ms)?,
             Command::LeaseRevoke { id } => Reply::Done { revision: self.lease_revoke(*id)? },
@@ -95,20 +129,18 @@ impl Kv {
             Command::AlarmDisarm { alarm } => self.alarm_set(*alarm, false),
             Command::SetQuota { quota_bytes } => self.set_quota(*quota_bytes),
             Command::Forget => Reply::Done { revision: self.forget_deleted()? },
-            Command::Read(query) => Reply::Read(self.answer(query)),
+            Command::Read(query) => Reply::Read(self.try_answer(query, budget).unwrap_or_else(Answer::Refused)),
             Command::Auth(command) => {
                 self.auth.execute(command)?;
                 Reply::Done { revision: self.revision() }
             }
             Command::As { .. } => return Err(KvError::Malformed),
-        };
-        self.store.commit();
-        Ok(reply)
+        })
     }
 
     /// Answers a query from the present state, for the node itself: no permission is checked.
     pub fn answer(&self, query: &Query) -> Answer {
-        self.try_answer(query).unwrap_or_else(Answer::Refused)
+        self.try_answer(query, &mut Budget::unlimited()).unwrap_or_else(Answer::Refused)
     }
 
     /// Answers a query from the present state, if the account has the permission.
@@ -117,13 +149,31 @@ impl Kv {
         verdict.map_or_else(Answer::Refused, |()| self.answer(query))
     }
 
-    fn try_answer(&self, query: &Query) -> Result<Answer, KvError> {
+    /// Like [`answer_as`](Self::answer_as), but builds no answer above `bytes_max`.
+    ///
+    /// # Errors
+    /// If the answer would be larger.
+    pub fn answer_within(&self, asker: &Asker, query: &Query, bytes_max: usize) -> Result<Answer, Oversized> {
+        let mut budget = Budget::new(bytes_max);
+        let verdict = if self.auth.is_enabled() { self.authorise_query(asker, query) } else { Ok(()) };
+        let answer = verdict.and_then(|()| self.try_answer(query, &mut budget)).unwrap_or_else(Answer::Refused);
+        if budget.is_exceeded() { Err(Oversized::read_only(self.revision())) } else { Ok(answer) }
+    }
+
+    fn try_answer(&self, query: &Query, budget: &mut Budget) -> Result<Answer, KvError> {
         check_query(query, self.config.txn_ops_max)?;
         Ok(match query {
-            Query::Range(range) => Answer::Range(self.range(range)?),
-            Query::Txn(txn) => Answer::Txn(self.read_txn(txn)?),
-            Query::LeaseTimeToLive { id, keys, now_ms } => Answer::Lease(self.lease_time_to_live(*id, *keys, *now_ms)),
-            Query::Leases => Answer::Leases { revision: self.revision(), ids: self.lease_ids() },
+            Query::Range(range) => Answer::Range(self.range_within(range, budget)?),
+            Query::Txn(txn) => Answer::Txn(self.read_txn_within(txn, budget)?),
+            Query::LeaseTimeToLive { id, keys, now_ms } => {
+                let keys = *keys
+                    && self.leases.by_id.get(id).is_some_and(|lease| lease.keys().all(|key| budget.charge(key.len() + KEY_OVERHEAD_BYTES)));
+                Answer::Lease(self.lease_time_to_live(*id, keys, *now_ms))
+            }
+            Query::Leases => {
+                let fits = budget.charge(self.leases.len() * size_of::<LeaseId>());
+                Answer::Leases { revision: self.revision(), ids: if fits { self.lease_ids() } else { Vec::new() } }
+            }
             Query::Alarms => Answer::Alarms { revision: self.revision(), alarms: self.alarms.iter().copied().collect() },
             Query::Status => Answer::Status(self.status()),
             Query::HashAt { revision } => Answer::Hash(self.hash_at(*revision)?),
@@ -157,21 +207,22 @@ impl Kv {
         }
     }
 
-    pub(crate) fn put(&mut self, put: &Put) -> Result<PutReply, KvError> {
+    fn put(&mut self, put: &Put, budget: &mut Budget) -> Result<PutReply, KvError> {
         self.check_put_in_state(put)?;
-        Ok(self.put_checked(put))
+        Ok(self.put_checked(put, budget))
     }
 
     // A transaction may delete a range and then put one of its keys with `ignore_value`. The value to keep is gone by then, so the key gets
     // an empty one.
-    pub(crate) fn put_checked(&mut self, put: &Put) -> PutReply {
-        let before = if put.ignore_value || put.ignore_lease || put.prev_kv { self.store.live_record(&put.key) } else { None };
+    pub(crate) fn put_checked(&mut self, put: &Put, budget: &mut Budget) -> PutReply {
+        let returns_previous = put.prev_kv && budget.charge_records(self.store.live(&put.key).into_iter());
+        let before = if put.ignore_value || put.ignore_lease || returns_previous { self.store.live_record(&put.key) } else { None };
         let kept = before.as_ref().map(Record::view);
         let value = if put.ignore_value { kept.map_or(&[][..], |view| view.value) } else { &put.value };
         let lease = if put.ignore_lease { kept.map_or(LeaseId::NONE, |view| view.lease) } else { put.lease };
         let lease_before = self.store.write(&put.key, Some((value, lease)));
         self.leases.attach(&put.key, lease_before, lease);
-        let prev_kv = before.filter(|_| put.prev_kv).map(|record| record.key_value());
+        let prev_kv = before.filter(|_| returns_previous).map(|record| record.key_value());
         PutReply { revision: self.written_at(), prev_kv }
     }
 
@@ -186,15 +237,30 @@ impl Kv {
         Ok(())
     }
 
-    pub(crate) fn delete_range(&mut self, delete: &DeleteRange) -> DeleteReply {
+    pub(crate) fn delete_range(&mut self, delete: &DeleteRange, budget: &mut Budget) -> DeleteReply {
+        let prev_kvs = self.previous_values(delete, budget);
+        let deleted = self.delete_keys(delete, usize::MAX).len() as u64;
+        DeleteReply { revision: self.store.seen(), deleted, prev_kvs }
+    }
+
+    /// What a delete is about to remove, if it asks for that and the budget allows it.
+    pub(crate) fn previous_values(&self, delete: &DeleteRange, budget: &mut Budget) -> Vec<KeyValue> {
         let found = || self.store.range(&delete.key, &delete.range_end, None);
-        let prev_kvs = if delete.prev_kv { found().map(|found| self.store.record(found).key_value()).collect() } else { Vec::new() };
-        let gone: Vec<Box<[u8]>> = found().map(|(key, _)| key.into()).collect();
-        for key in &gone {
+        if !delete.prev_kv || !budget.charge_records(found().map(|(_, version)| version)) {
+            return Vec::new();
+        }
+        found().map(|found| self.store.record(found).key_value()).collect()
+    }
+
+    /// Deletes the first `keys_max` keys of a range, and returns them.
+    pub(crate) fn delete_keys(&mut self, delete: &DeleteRange, keys_max: usize) -> Vec<Box<[u8]>> {
+        let keys: Vec<Box<[u8]>> =
+            self.store.range(&delete.key, &delete.range_end, None).take(keys_max).map(|(key, _)| key.into()).collect();
+        for key in &keys {
             let lease = self.store.write(key, None);
             self.leases.attach(key, lease, LeaseId::NONE);
         }
-        DeleteReply { revision: self.store.seen(), deleted: gone.len() as u64, prev_kvs }
+        keys
     }
 
     /// The revision of the write just made.

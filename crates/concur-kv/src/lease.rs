@@ -23,7 +23,7 @@ use bytes::Bytes;
 #[cfg(doc)]
 use concur_core::StateMachine;
 use concur_core::{ELAPSED_MS_AHEAD, wire_struct};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_set};
 
 /// What a lease counts towards the quota.
 pub(crate) const LEASE_BYTES: u64 = 128;
@@ -43,6 +43,8 @@ pub(crate) struct Leases {
     pub(crate) paused_ms: u64,
     /// The leases' clock, if the group agrees on time.
     pub(crate) agreed_ms: Option<u64>,
+    /// What a new deadline gets on top of its time to live, if that is more than [`ELAPSED_MS_AHEAD`].
+    pub(crate) raised_allowance_ms: Option<u64>,
     /// The leases that the durable image lacks or has in an old version.
     pub(crate) dirty: BTreeSet<LeaseId>,
 }
@@ -71,6 +73,29 @@ impl Leases {
 
     pub(crate) fn exists(&self, id: LeaseId) -> bool {
         self.by_id.contains_key(&id)
+    }
+
+    pub(crate) fn allowance_ms(&self) -> u64 {
+        self.raised_allowance_ms.unwrap_or(ELAPSED_MS_AHEAD)
+    }
+
+    pub(crate) fn set_allowance_ms(&mut self, allowance_ms: u64) {
+        self.raised_allowance_ms = Some(allowance_ms).filter(|&ms| ms > ELAPSED_MS_AHEAD);
+    }
+
+    pub(crate) fn key_count(&self, id: LeaseId) -> usize {
+        self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
+    }
+
+    /// Whether a lease is due at a logged time, and has not been renewed since it was found due.
+    pub(crate) fn is_still_due(&self, DueLease { id, renewals }: DueLease, time_ms: u64) -> bool {
+        let clock_ms = self.clock_ms(time_ms);
+        self.by_id.get(&id).is_some_and(|lease| lease.terms.renewals == renewals && lease.terms.is_due(clock_ms))
+    }
+
+    /// Removes a lease, and returns the keys that the caller must delete.
+    pub(crate) fn take_keys(&mut self, id: LeaseId) -> Result<btree_set::IntoIter<Box<[u8]>>, KvError> {
+        Ok(self.remove(id).ok_or(KvError::LeaseNotFound)?.keys.into_iter())
     }
 
     /// Moves a key from one lease to another, either of which may be none.
@@ -105,7 +130,7 @@ impl Leases {
 
     /// When a lease is due that is granted or renewed at a logged time.
     fn deadline_ms(&self, time_ms: u64, ttl_s: i64) -> u64 {
-        let ahead_ms = if self.agreed_ms.is_some() { ELAPSED_MS_AHEAD } else { 0 };
+        let ahead_ms = if self.agreed_ms.is_some() { self.allowance_ms() } else { 0 };
         deadline_ms(self.clock_ms(time_ms), ttl_s).saturating_add(ahead_ms)
     }
 
@@ -220,9 +245,8 @@ impl Kv {
 
     /// Ends a lease and deletes its keys, in order, in one revision.
     pub(crate) fn lease_revoke(&mut self, id: LeaseId) -> Result<Revision, KvError> {
-        let lease = self.leases.remove(id).ok_or(KvError::LeaseNotFound)?;
-        for key in &lease.keys {
-            self.store.write(key, None);
+        for key in self.leases.take_keys(id)? {
+            self.store.write(&key, None);
         }
         Ok(self.store.commit())
     }
@@ -233,12 +257,10 @@ impl Kv {
     }
 
     pub(crate) fn lease_expire(&mut self, leases: &[DueLease], time_ms: u64) -> Reply {
-        let clock_ms = self.leases.clock_ms(time_ms);
         let mut ids = Vec::new();
-        for &DueLease { id, renewals } in leases {
-            let is_due = |lease: &Lease| lease.terms.renewals == renewals && lease.terms.is_due(clock_ms);
-            if self.leases.by_id.get(&id).is_some_and(is_due) && self.lease_revoke(id).is_ok() {
-                ids.push(id);
+        for &due in leases {
+            if self.leases.is_still_due(due, time_ms) && self.lease_revoke(due.id).is_ok() {
+                ids.push(due.id);
             }
         }
         Reply::LeasesExpired { revision: self.revision(), ids }

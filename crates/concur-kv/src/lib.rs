@@ -33,6 +33,8 @@
 //! that knows gRPC beyond the numbers of its status codes.
 
 mod auth;
+mod budget;
+mod bump;
 mod check;
 mod command;
 mod compact;
@@ -42,7 +44,9 @@ mod footprint;
 mod hash;
 mod image;
 mod image_key;
+mod incremental;
 mod index;
+mod job;
 mod kv;
 mod lease;
 mod load;
@@ -64,6 +68,8 @@ mod values;
 mod watch;
 
 pub use auth::*;
+pub use budget::{ANSWER_BYTES_MAX, Oversized};
+pub use bump::RevisionBump;
 pub use check::{LEASE_TTL_MAX_S, TXN_OPS_MAX, check, check_query, check_range, check_txn};
 pub use command::*;
 pub use config::{Config, Ordering, QUOTA_BYTES};

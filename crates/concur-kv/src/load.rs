@@ -73,7 +73,7 @@ impl Loading {
         config.quota_bytes = meta.quota_bytes;
         config.txn_ops_max = usize::try_from(meta.txn_ops_max).unwrap_or(usize::MAX);
         alarms.clone_from(&meta.alarms);
-        (leases.paused_ms, leases.agreed_ms) = (meta.paused_ms, meta.agreed_ms);
+        (leases.paused_ms, leases.agreed_ms, leases.raised_allowance_ms) = (meta.paused_ms, meta.agreed_ms, meta.allowance_ms);
         (store.revision, store.compacted, store.cursor, store.floor) = (meta.revision, meta.compacted, meta.cursor, meta.floor);
         store.log_start = store.log_first();
         self.meta = Some(meta);

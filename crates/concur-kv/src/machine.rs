@@ -1,5 +1,6 @@
 //! The store as a group's state machine: encoded commands in, encoded replies out.
 
+use crate::budget::{ANSWER_BYTES_MAX, Budget, Oversized};
 use crate::command::{Command, Query, key_of_put};
 use crate::footprint::footprint;
 use crate::receive::Receiving;
@@ -7,7 +8,8 @@ use crate::reply::{Answer, Reply};
 use crate::stored_index::IndexWriter;
 use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
-use concur_core::{At, Change, Corrupt, Footprint, Loader, StateMachine, StoredImage, Wire};
+use concur_core::wire::encoded_within;
+use concur_core::{ApplyStep, At, Change, Corrupt, Footprint, Loader, ReplyNeeds, StateMachine, StoredImage, Wire};
 use std::sync::Arc;
 
 impl Kv {
@@ -16,14 +18,34 @@ impl Kv {
         Box::new(Receiving::new(self.config))
     }
 
-    fn execute_encoded(&mut self, command: &Bytes, at: &At) -> Reply {
-        match &Command::from_bytes(command) {
-            Ok(command) => self.execute(command, at.time_ms),
-            Err(_) => {
-                self.store.begin();
-                Reply::Refused(KvError::Malformed)
+    /// Applies a whole command at once, and returns the answer.
+    fn apply_directly(&mut self, command: &Bytes, at: &At, needs: ReplyNeeds) -> Bytes {
+        let mut step = self.begin_apply(command, at, needs);
+        loop {
+            match step {
+                ApplyStep::Done { answer, .. } => return answer,
+                _ => step = self.continue_apply(),
             }
         }
+    }
+
+    /// Encodes the replies that are needed. One that is above its limit becomes an [`Oversized`].
+    fn encode_replies(&self, reply: &Reply, is_write: bool, budget: &Budget, needs: ReplyNeeds) -> ApplyStep {
+        let oversized = || {
+            let succeeded = if let Reply::Txn(txn) = reply { Some(txn.succeeded) } else { None };
+            Oversized { applied: is_write, succeeded, revision: self.revision() }.to_bytes()
+        };
+        let answer = match (needs.answer || needs.session_bytes_max.is_some(), budget.is_exceeded()) {
+            (false, _) => Bytes::new(),
+            (true, true) => oversized(),
+            (true, false) => encoded_within(budget.used_bytes(), |out| reply.put(out)),
+        };
+        let session_reply = match needs.session_bytes_max {
+            Some(bytes_max) if budget.used_bytes() > bytes_max => oversized(),
+            Some(_) => answer.clone(),
+            None => Bytes::new(),
+        };
+        ApplyStep::Done { answer, session_reply }
     }
 }
 
@@ -36,11 +58,47 @@ impl StateMachine for Kv {
     }
 
     fn apply(&mut self, command: &Bytes, at: &At) -> Bytes {
-        self.execute_encoded(command, at).to_bytes()
+        self.apply_directly(command, at, ReplyNeeds::new(true, None))
     }
 
     fn apply_unanswered(&mut self, command: &Bytes, at: &At) {
-        self.execute_encoded(command, at);
+        self.apply_directly(command, at, ReplyNeeds::new(false, None));
+    }
+
+    fn begin_apply(&mut self, command: &Bytes, at: &At, needs: ReplyNeeds) -> ApplyStep {
+        let mut budget = match (needs.answer, needs.session_bytes_max) {
+            (false, None) => Budget::exceeded(),
+            (false, Some(bytes_max)) => Budget::new(bytes_max),
+            (true, bytes_max) => Budget::new(ANSWER_BYTES_MAX.max(bytes_max.unwrap_or(0))),
+        };
+        let Ok(command) = Command::from_bytes(command) else {
+            self.store.begin();
+            return self.encode_replies(&Reply::Refused(KvError::Malformed), false, &budget, needs);
+        };
+        let reply = match self.begin_command(&command).and_then(|command| Ok((command, self.plan_job(command, at.time_ms)?))) {
+            Ok((_, Some(job))) => {
+                self.job = Some(Box::new((job, budget, needs)));
+                return ApplyStep::Pending;
+            }
+            Ok((command, None)) => self.run(command, at.time_ms, &mut budget).unwrap_or_else(Reply::Refused),
+            Err(error) => Reply::Refused(error),
+        };
+        let command = command.apart().1;
+        let is_read = matches!(command, Command::Read(_));
+        self.end_command(is_read);
+        let is_write = !is_read && !matches!(command, Command::Txn(txn) if txn.is_read_only());
+        self.encode_replies(&reply, is_write, &budget, needs)
+    }
+
+    fn continue_apply(&mut self) -> ApplyStep {
+        let Some(mut pending) = self.job.take() else { return ApplyStep::done(Bytes::new()) };
+        let (job, budget, needs) = &mut *pending;
+        let Some(reply) = self.advance_job(job, budget) else {
+            self.job = Some(pending);
+            return ApplyStep::Pending;
+        };
+        self.end_command(false);
+        self.encode_replies(&reply, true, budget, *needs)
     }
 
     fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {
@@ -55,16 +113,25 @@ impl StateMachine for Kv {
         self.leases.len() > 0
     }
 
-    /// The answer is a [`Reply::Read`], as if the query had been decided like a command.
+    fn deadline_allowance_ms(&self) -> Option<u64> {
+        Some(self.leases.allowance_ms())
+    }
+
+    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
+        self.leases.set_allowance_ms(allowance_ms);
+        self.meta_dirty = true;
+    }
+
+    /// The answer is a [`Reply::Read`], as if the query had been decided like a command, or an [`Oversized`].
     fn query(&self, query: &[u8]) -> Bytes {
         let answer = match Query::from_bytes(&Bytes::copy_from_slice(query)) {
             Ok(query) => {
                 let (asker, query) = query.apart();
-                self.answer_as(asker, query)
+                self.answer_within(asker, query, ANSWER_BYTES_MAX)
             }
-            Err(_) => Answer::Refused(KvError::Malformed),
+            Err(_) => Ok(Answer::Refused(KvError::Malformed)),
         };
-        Reply::Read(answer).to_bytes()
+        answer.map_or_else(|oversized| oversized.to_bytes(), |answer| Reply::Read(answer).to_bytes())
     }
 
     fn query_footprint(&self, query: &[u8]) -> Footprint {
@@ -103,9 +170,13 @@ impl StateMachine for Kv {
     }
 
     fn index_changes(&mut self) -> Vec<Change> {
-        let Self { store, index_writer, .. } = self;
+        let Self { store, index_writer, encoded_changes, .. } = self;
         // A part must not show a change that the image may never get.
-        let image = store.values.stored.as_ref().filter(|_| store.ordering == Ordering::Total && store.dirty.is_empty());
+        let image = store
+            .values
+            .stored
+            .as_ref()
+            .filter(|_| store.ordering == Ordering::Total && store.dirty.is_empty() && encoded_changes.is_empty());
         let Some(index) = image.and_then(|image| image.index()) else { return Vec::new() };
         if index_writer.is_none() {
             *index_writer = IndexWriter::replacing(index.as_ref(), store);

@@ -144,6 +144,7 @@ impl PortableSummary {
             txn_ops_max: crate::TXN_OPS_MAX as u64,
             paused_ms: self.paused_ms,
             agreed_ms: self.agreed_ms,
+            allowance_ms: None,
             alarms: self.alarms.iter().copied().collect(),
         }
     }

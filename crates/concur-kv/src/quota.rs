@@ -7,10 +7,48 @@
 //! While the alarm is armed, everything that takes space is refused: puts, transactions with puts, and new leases. Deletes and compaction
 //! free space.
 
+use crate::auth::AuthCommand;
 use crate::command::{Alarm, AlarmKind, Command, Op, Txn};
 use crate::lease::LEASE_BYTES;
 use crate::reply::Reply;
 use crate::{Kv, KvError, Ordering};
+
+impl Command {
+    /// Whether the command can make the store larger. A member with a full disk refuses exactly these, so that leases stay alive and an
+    /// operator can log in and make room.
+    pub fn may_grow_store(&self) -> bool {
+        match self {
+            Self::Put(_) | Self::LeaseGrant { .. } => true,
+            Self::Txn(txn) => Kv::txn_bytes(txn) > 0,
+            Self::Auth(command) => match command {
+                AuthCommand::UserAdd { .. }
+                | AuthCommand::UserGrantRole { .. }
+                | AuthCommand::RoleAdd { .. }
+                | AuthCommand::RoleGrantPermission { .. } => true,
+                AuthCommand::Enable
+                | AuthCommand::Disable
+                | AuthCommand::Authenticate { .. }
+                | AuthCommand::UserChangePassword { .. }
+                | AuthCommand::UserDelete { .. }
+                | AuthCommand::UserRevokeRole { .. }
+                | AuthCommand::RoleDelete { .. }
+                | AuthCommand::RoleRevokePermission { .. } => false,
+            },
+            Self::As { command, .. } => command.may_grow_store(),
+            Self::DeleteRange(_)
+            | Self::Compact { .. }
+            | Self::Forget
+            | Self::LeaseRevoke { .. }
+            | Self::LeaseRenew { .. }
+            | Self::LeaseExpire { .. }
+            | Self::LeaseGrace { .. }
+            | Self::AlarmArm { .. }
+            | Self::AlarmDisarm { .. }
+            | Self::SetQuota { .. }
+            | Self::Read(_) => false,
+        }
+    }
+}
 
 impl Kv {
     /// What counts towards the quota.

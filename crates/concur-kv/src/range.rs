@@ -1,9 +1,11 @@
 //! Reading keys.
 
 use crate::auth::Asker;
+use crate::budget::{ANSWER_BYTES_MAX, Budget, Oversized};
 use crate::check::check_range;
 use crate::command::{Query, RangeQuery, SortOrder, SortTarget};
 use crate::index::Version;
+use crate::kv::KEY_OVERHEAD_BYTES;
 use crate::reply::RangeAnswer;
 use crate::store::{Found, Store};
 use crate::{KeyValue, Kv, KvError, LeaseId, Ordering, Revision, StoredValue};
@@ -33,9 +35,23 @@ impl LazyRange {
 impl Kv {
     /// The keys of a range, at a revision.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, KvError> {
+        self.range_within(query, &mut Budget::unlimited())
+    }
+
+    pub(crate) fn range_within(&self, query: &RangeQuery, budget: &mut Budget) -> Result<RangeAnswer, KvError> {
         check_range(query)?;
         self.check_readable(query.revision)?;
-        Ok(self.range_in(query))
+        Ok(self.range_in(query, budget))
+    }
+
+    /// Checks that a range which is [read lazily](Self::range_lazily_as) fits into memory. Only sorting by value holds values.
+    ///
+    /// # Errors
+    /// If the sort would hold more than [`ANSWER_BYTES_MAX`].
+    pub fn check_sort_size(&self, query: &RangeQuery) -> Result<(), Oversized> {
+        let fits =
+            query.sort_target != SortTarget::Value || query.count_only || query.sort_bytes(&self.candidates(query).0) <= ANSWER_BYTES_MAX;
+        if fits { Ok(()) } else { Err(Oversized::read_only(self.revision())) }
     }
 
     /// A range, if the account may read it, without most of the values that are on the disk only.
@@ -48,9 +64,8 @@ impl Kv {
         }
         check_range(query)?;
         self.check_readable(query.revision)?;
-        let Some(keys_max) = keys_max else { return Ok(self.select(query, EAGER_BYTES)) };
-        let at = Some(query.revision).filter(|&at| at > Revision::CURRENT);
-        let mut keys = self.store.range(&query.key, &query.range_end, at);
+        let Some(keys_max) = keys_max else { return Ok(self.select(query, EAGER_BYTES, &mut Budget::unlimited())) };
+        let mut keys = self.store.range(&query.key, &query.range_end, query.at());
         let found = keys.by_ref().take(keys_max).collect();
         Ok(self.fill(query, found, keys.next().is_some(), 0, EAGER_BYTES))
     }
@@ -81,34 +96,45 @@ impl Kv {
         self.check_readable(revision)
     }
 
-    /// Executes a range that was checked.
-    pub(crate) fn range_in(&self, query: &RangeQuery) -> RangeAnswer {
-        self.select(query, usize::MAX).answer
+    /// Executes a range that was checked. If it exceeds the budget, the answer is empty.
+    pub(crate) fn range_in(&self, query: &RangeQuery, budget: &mut Budget) -> RangeAnswer {
+        if budget.is_exceeded() { RangeAnswer::default() } else { self.select(query, usize::MAX, budget).answer }
     }
 
     /// Finds the keys in the index.
-    fn select(&self, query: &RangeQuery, eager_bytes: usize) -> LazyRange {
-        let at = Some(query.revision).filter(|&at| at > Revision::CURRENT);
+    fn select(&self, query: &RangeQuery, eager_bytes: usize, budget: &mut Budget) -> LazyRange {
         if query.count_only {
-            return self.fill(query, Vec::new(), false, self.store.count(&query.key, &query.range_end, at), 0);
+            return self.fill(query, Vec::new(), false, self.store.count(&query.key, &query.range_end, query.at()), 0);
         }
-        let limit = usize::try_from(query.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
-        let mut keys = self.store.range(&query.key, &query.range_end, at);
+        let ((mut found, count), limit) = (self.candidates(query), query.keys_max());
+        if query.sort_target == SortTarget::Value && !budget.charge(query.sort_bytes(&found)) {
+            return LazyRange::default();
+        }
+        query.sort(&self.store, &mut found, limit.saturating_add(1));
+        let more = found.len() > limit;
+        found.truncate(limit);
+        let fits = match query.keys_only {
+            true => found.iter().all(|(key, _)| budget.charge(key.len() + KEY_OVERHEAD_BYTES)),
+            false => budget.charge_records(found.iter().map(|(_, version)| *version)),
+        };
+        if fits { self.fill(query, found, more, count as u64, eager_bytes) } else { LazyRange::default() }
+    }
+
+    /// The keys among which a range's answer is chosen, and how many keys the range has.
+    fn candidates<'a>(&'a self, query: &'a RangeQuery) -> (Vec<Found<'a>>, usize) {
+        let mut keys = self.store.range(&query.key, &query.range_end, query.at());
         let mut found: Vec<Found<'_>>;
         let count;
         if query.is_in_default_order() && !query.is_filtered() {
             // One more than asked for tells whether there are more; the rest is only counted.
-            found = keys.by_ref().take(limit.saturating_add(1)).collect();
+            found = keys.by_ref().take(query.keys_max().saturating_add(1)).collect();
             count = found.len() + keys.count();
         } else {
             found = keys.collect();
             count = found.len();
             found.retain(|(_, version)| query.passes(version));
         }
-        query.sort(&self.store, &mut found, limit.saturating_add(1));
-        let more = found.len() > limit;
-        found.truncate(limit);
-        self.fill(query, found, more, count as u64, eager_bytes)
+        (found, count)
     }
 
     /// Gives the keys their values. Beyond `eager_bytes` it leaves those that are not in memory for later.
@@ -153,6 +179,21 @@ impl RangeQuery {
         [self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision]
             .iter()
             .any(|&bound| bound != Revision::CURRENT)
+    }
+
+    fn at(&self) -> Option<Revision> {
+        Some(self.revision).filter(|&at| at > Revision::CURRENT)
+    }
+
+    fn keys_max(&self) -> usize {
+        usize::try_from(self.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
+    }
+
+    /// The most bytes that [`sort_by_value`](Self::sort_by_value) holds at once.
+    fn sort_bytes(&self, found: &[Found<'_>]) -> usize {
+        let sizes = || found.iter().map(|(_, version)| version.record_bytes());
+        let held = self.keys_max().saturating_add(1).saturating_mul(2);
+        sizes().sum::<usize>().min(sizes().max().unwrap_or(0).saturating_mul(held))
     }
 
     fn passes(&self, view: &Version) -> bool {

@@ -4,6 +4,7 @@
 //! transaction. Then every operation on that path is checked. Then the operations are applied in order, and each sees what was written
 //! before it. Nothing can fail in the third step.
 
+use crate::budget::Budget;
 use crate::check::check_txn;
 use crate::command::{Compare, Op, Relation, Target, Txn};
 use crate::reply::{OpReply, TxnReply};
@@ -12,27 +13,31 @@ use crate::{Kv, KvError, LeaseId, Revision};
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
 /// Which branch each transaction takes: the outer one first, then those inside, in order.
-type Path = std::vec::IntoIter<bool>;
+pub(crate) type Path = std::vec::IntoIter<bool>;
 
 impl Kv {
-    pub(crate) fn txn(&mut self, txn: &Txn) -> Result<TxnReply, KvError> {
+    pub(crate) fn txn(&mut self, txn: &Txn, budget: &mut Budget) -> Result<TxnReply, KvError> {
         let path = self.judge_and_check(txn)?;
-        let reply = self.execute_txn(txn, &mut path.into_iter());
+        let reply = self.execute_txn(txn, &mut path.into_iter(), budget);
         Ok(TxnReply { revision: self.store.seen(), ..reply })
     }
 
     /// Answers a transaction that writes nothing.
     pub fn read_txn(&self, txn: &Txn) -> Result<TxnReply, KvError> {
+        self.read_txn_within(txn, &mut Budget::unlimited())
+    }
+
+    pub(crate) fn read_txn_within(&self, txn: &Txn, budget: &mut Budget) -> Result<TxnReply, KvError> {
         if !txn.is_read_only() {
             return Err(KvError::NotReadOnly);
         }
         check_txn(txn, self.config.txn_ops_max)?;
         let path = self.judge_and_check(txn)?;
-        let reply = self.answer_txn(txn, &mut path.into_iter());
+        let reply = self.answer_txn(txn, &mut path.into_iter(), budget);
         Ok(TxnReply { revision: self.store.seen(), ..reply })
     }
 
-    fn judge_and_check(&self, txn: &Txn) -> Result<Vec<bool>, KvError> {
+    pub(crate) fn judge_and_check(&self, txn: &Txn) -> Result<Vec<bool>, KvError> {
         let mut path = Vec::with_capacity(1);
         self.judge(txn, &mut path);
         self.check_in_state(txn, &mut path.clone().into_iter())?;
@@ -59,22 +64,26 @@ impl Kv {
         })
     }
 
-    fn execute_txn(&mut self, txn: &Txn, path: &mut Path) -> TxnReply {
+    fn execute_txn(&mut self, txn: &Txn, path: &mut Path, budget: &mut Budget) -> TxnReply {
         let succeeded = path.next().expect("a verdict for every transaction");
-        let execute = |op: &Op| match op {
-            Op::Range(range) => OpReply::Range(self.range_in(range)),
-            Op::Put(put) => OpReply::Put(self.put_checked(put)),
-            Op::DeleteRange(delete) => OpReply::DeleteRange(self.delete_range(delete)),
-            Op::Txn(inner) => OpReply::Txn(self.execute_txn(inner, path)),
-        };
-        TxnReply { revision: Revision(0), succeeded, replies: txn.branch(succeeded).iter().map(execute).collect() }
+        let replies = txn.branch(succeeded).iter().map(|op| self.execute_op(op, path, budget)).collect();
+        TxnReply { revision: Revision(0), succeeded, replies }
     }
 
-    fn answer_txn(&self, txn: &Txn, path: &mut Path) -> TxnReply {
+    pub(crate) fn execute_op(&mut self, op: &Op, path: &mut Path, budget: &mut Budget) -> OpReply {
+        match op {
+            Op::Range(range) => OpReply::Range(self.range_in(range, budget)),
+            Op::Put(put) => OpReply::Put(self.put_checked(put, budget)),
+            Op::DeleteRange(delete) => OpReply::DeleteRange(self.delete_range(delete, budget)),
+            Op::Txn(inner) => OpReply::Txn(self.execute_txn(inner, path, budget)),
+        }
+    }
+
+    fn answer_txn(&self, txn: &Txn, path: &mut Path, budget: &mut Budget) -> TxnReply {
         let succeeded = path.next().expect("a verdict for every transaction");
         let answer = |op: &Op| match op {
-            Op::Range(range) => OpReply::Range(self.range_in(range)),
-            Op::Txn(inner) => OpReply::Txn(self.answer_txn(inner, path)),
+            Op::Range(range) => OpReply::Range(self.range_in(range, budget)),
+            Op::Txn(inner) => OpReply::Txn(self.answer_txn(inner, path, budget)),
             Op::Put(_) | Op::DeleteRange(_) => unreachable!("refused as it is not read-only"),
         };
         TxnReply { revision: Revision(0), succeeded, replies: txn.branch(succeeded).iter().map(answer).collect() }
@@ -90,7 +99,7 @@ impl Kv {
 }
 
 impl Txn {
-    fn branch(&self, succeeded: bool) -> &[Op] {
+    pub(crate) fn branch(&self, succeeded: bool) -> &[Op] {
         if succeeded { &self.success } else { &self.failure }
     }
 }
@@ -101,6 +110,12 @@ impl Compare {
             Target::Version(version) => view.version.cmp(version),
             Target::Create(revision) => view.create.cmp(revision),
             Target::Mod(revision) => view.revision.cmp(revision),
+            // Values of different lengths are unequal, which saves reading them.
+            Target::Value(value)
+                if matches!(self.relation, Relation::Equal | Relation::NotEqual) && view.value_bytes(key) != value.len() =>
+            {
+                Less
+            }
             Target::Value(value) => store.record((key, view)).value().cmp(value),
             Target::Lease(lease) => view.lease.cmp(lease),
         })

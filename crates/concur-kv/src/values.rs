@@ -115,10 +115,7 @@ impl Values {
         if self.ordering == Ordering::PerKey || self.place(version).is_some() {
             return None;
         }
-        let (revision, sub) = version.place();
-        let numbers = [revision.0, sub as i64, version.create.0, version.version, version.lease.0];
-        let bytes = Record::value_bytes(version.record_bytes(), numbers, key.len());
-        Some(StoredValue { stored: self.image().clone(), place: (revision, sub), hash: version.hash, bytes })
+        Some(StoredValue { stored: self.image().clone(), place: version.place(), hash: version.hash, bytes: version.value_bytes(key) })
     }
 
     pub(crate) fn image(&self) -> &Arc<dyn StoredImage> {

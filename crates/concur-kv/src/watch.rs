@@ -4,6 +4,7 @@
 //! and then in memory. [`Kv::applied`] has the changes of the last command, which is all that a namespace ordered per key has. The watch hub knows who
 //! watches what, and in which order responses leave.
 
+use crate::index::Version;
 use crate::store::{Changes, Store};
 use crate::{KeyValue, Kv, KvError, Ordering, Record, Revision};
 use std::borrow::Cow;
@@ -52,12 +53,20 @@ impl Kv {
 
     /// The version of the key before this change; `None` if the key did not exist or that version is compacted.
     pub fn previous(&self, record: &Record) -> Option<KeyValue> {
+        self.previous_version(record).map(|version| self.store.record((record.key(), version)).key_value())
+    }
+
+    /// The size of what [`previous`](Self::previous) would read.
+    pub fn previous_bytes(&self, record: &Record) -> usize {
+        self.previous_version(record).map_or(0, Version::record_bytes)
+    }
+
+    fn previous_version(&self, record: &Record) -> Option<&Version> {
         let before = Revision(record.revision().0 - 1);
         if self.store.ordering == Ordering::PerKey || record.is_create() || before < self.store.compacted {
             return None;
         }
-        let version = self.store.keys.get(record.key())?.at(before)?;
-        (!version.is_delete()).then(|| self.store.record((record.key(), version)).key_value())
+        self.store.keys.get(record.key())?.at(before).filter(|version| !version.is_delete())
     }
 }
 

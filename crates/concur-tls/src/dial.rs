@@ -12,10 +12,11 @@ use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
@@ -35,7 +36,28 @@ impl Dialer {
 
     /// What tonic's endpoints connect with.
     pub fn connector(&self) -> Connector {
-        Connector(self.clone())
+        Connector(self.clone(), None)
+    }
+
+    /// A connector that [dials](Self::dial) this address, whatever URI it is given.
+    pub fn connector_to(&self, address: &str) -> Connector {
+        Connector(self.clone(), Some(address.to_owned()))
+    }
+
+    /// Connects to `host:port` or `unix:PATH`, with `https://` before it for TLS.
+    pub async fn dial(&self, address: &str) -> io::Result<Stream> {
+        let Some(path) = crate::unix_path(address) else {
+            return self.clone().connect(crate::url(address).parse().map_err(io::Error::other)?).await;
+        };
+        // A connected socket is read and written by the same calls, whatever its kind.
+        let socket = OwnedFd::from(UnixStream::connect(path).await?.into_std()?);
+        let stream = TcpStream::from_std(socket.into())?;
+        if !crate::is_tls(address) {
+            return Ok(Stream::Plain(stream));
+        }
+        // etcd names its sockets `HOST:PORT`, and verifies that host.
+        let file = path.rsplit('/').next().unwrap_or(path);
+        self.clone().handshake(file.split_once(':').map_or("localhost", |(host, _)| host).to_owned(), stream).await
     }
 
     async fn connect(self, to: Uri) -> io::Result<Stream> {
@@ -44,9 +66,10 @@ impl Dialer {
         let port = to.port_u16().unwrap_or(if secure { 443 } else { 80 });
         let stream = TcpStream::connect((host.as_str(), port)).await?;
         stream.set_nodelay(true)?;
-        if !secure {
-            return Ok(Stream::Plain(stream));
-        }
+        if secure { self.handshake(host, stream).await } else { Ok(Stream::Plain(stream)) }
+    }
+
+    async fn handshake(self, host: String, stream: TcpStream) -> io::Result<Stream> {
         let configuration = tokio::task::spawn_blocking(move || self.configuration()).await.map_err(io::Error::other)??;
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         let stream = TlsConnector::from(Arc::new(configuration)).connect(name, stream).await?;
@@ -64,7 +87,7 @@ impl Dialer {
 
 /// Connects to the URIs that it is given.
 #[derive(Debug, Clone)]
-pub struct Connector(Dialer);
+pub struct Connector(Dialer, Option<String>);
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Stream>;
@@ -76,8 +99,14 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        let dialer = self.0.clone();
-        Box::pin(async move { dialer.connect(to).await.map(TokioIo::new) })
+        let Self(dialer, address) = self.clone();
+        Box::pin(async move {
+            match address {
+                Some(address) => dialer.dial(&address).await,
+                None => dialer.connect(to).await,
+            }
+            .map(TokioIo::new)
+        })
     }
 }
 

@@ -119,12 +119,28 @@ pub fn host_port(address: &str) -> &str {
     bare.trim_end_matches('/')
 }
 
-/// The URL of an address.
-pub fn url(address: &str) -> String {
-    if is_tls(address) { address.to_owned() } else { format!("http://{}", host_port(address)) }
+/// The path of a Unix socket's address, which is `unix:PATH`, with `https://` before it for TLS.
+pub fn unix_path(address: &str) -> Option<&str> {
+    // A host may be called `unix`.
+    host_port(address).strip_prefix("unix:").filter(|path| path.parse::<u16>().is_err())
 }
 
-/// The address that a URL names: `host:port`, or with `https://` before it.
+/// The URL of an address.
+pub fn url(address: &str) -> String {
+    match (unix_path(address), is_tls(address)) {
+        (Some(path), true) => format!("unixs://{path}"),
+        (Some(path), false) => format!("unix://{path}"),
+        (None, true) => address.to_owned(),
+        (None, false) => format!("http://{}", host_port(address)),
+    }
+}
+
+/// The address that a URL names: `host:port` or `unix:PATH`, or with `https://` before it.
 pub fn address(url: &str) -> String {
-    if is_tls(url) { format!("{HTTPS}{}", host_port(url)) } else { host_port(url).to_owned() }
+    match url.split_once("://") {
+        Some(("unix", path)) => format!("unix:{path}"),
+        Some(("unixs", path)) => format!("{HTTPS}unix:{path}"),
+        _ if is_tls(url) => format!("{HTTPS}{}", host_port(url)),
+        _ => host_port(url).to_owned(),
+    }
 }

@@ -47,6 +47,9 @@ fn distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
+/// The largest value of `limits.request_bytes_max`.
+pub const REQUEST_BYTES_MAX: usize = 32 << 20;
+
 /// The longest name of a namespace, and of a member: many are called as their machines, with the domain.
 const NAMESPACE_LETTERS_MAX: usize = 64;
 const MEMBER_LETTERS_MAX: usize = 253;
@@ -55,6 +58,11 @@ const MEMBER_LETTERS_MAX: usize = 253;
 fn is_name(name: &str, letters_max: usize) -> bool {
     let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     plain && !name.is_empty() && name.len() <= letters_max && !name.starts_with('.')
+}
+
+/// A member may also be called `user@host` or `host:port`.
+fn is_member_name(name: &str) -> bool {
+    is_name(&name.replace(['@', ':'], "-"), MEMBER_LETTERS_MAX)
 }
 
 fn bad_name(field: String, name: &str, letters_max: usize) -> Finding {
@@ -66,7 +74,7 @@ fn bad_name(field: String, name: &str, letters_max: usize) -> Finding {
 fn members(system: &System, out: &mut Vec<Finding>) {
     let mut seen = BTreeMap::new();
     for (i, member) in system.members.iter().enumerate() {
-        if !is_name(&member.name, MEMBER_LETTERS_MAX) {
+        if !is_member_name(&member.name) {
             out.push(bad_name(format!("members[{i}].name"), &member.name, MEMBER_LETTERS_MAX));
         } else if let Some(first) = seen.insert(member.name.as_str(), i) {
             let what = format!("two members are called `{}` (numbers {} and {})", member.name, first + 1, i + 1);
@@ -90,7 +98,9 @@ fn addresses(system: &System, out: &mut Vec<Finding>) {
             if address.is_empty() {
                 continue;
             }
-            let Some((host, port)) = split_address(address) else {
+            // A Unix socket is as local as a loopback port.
+            let is_socket = kind == "peer" && concur_tls::unix_path(&concur_tls::address(address)).is_some_and(|path| !path.is_empty());
+            let Some((host, port)) = is_socket.then_some(("localhost", 1)).or_else(|| split_address(address)) else {
                 let what = format!("`{address}` is not an address");
                 let why = "others could not reach this member";
                 out.push(Finding::error("C013", field, what, why, "write `host:port`, such as \"127.0.0.1:2380\" or \"[::1]:2380\""));
@@ -491,15 +501,15 @@ fn limits(system: &System, out: &mut Vec<Finding>) {
         out.push(Finding::error("C042", format!("limits.{name}"), format!("`{name}` is zero"), why, "remove the key for the default"));
     }
     if limits.request_bytes_max > 16 << 20 {
-        let what = format!("`request_bytes_max` is {} MiB, and the limit is 16 MiB", limits.request_bytes_max >> 20);
+        let is_allowed = limits.request_bytes_max <= REQUEST_BYTES_MAX;
+        let (finding, bound) = if is_allowed {
+            (Finding::warning as fn(_, _, _, _, _) -> _, "the advised limit is 16")
+        } else {
+            (Finding::error as _, "the limit is 32")
+        };
+        let what = format!("`request_bytes_max` is {} MiB, and {bound} MiB", limits.request_bytes_max >> 20);
         let why = "each request travels to every voter as a whole, and delays heartbeats and other requests";
-        out.push(Finding::error(
-            "C044",
-            "limits.request_bytes_max",
-            what,
-            why,
-            "use 16 MiB or less, and keep large objects in an object store",
-        ));
+        out.push(finding("C044", "limits.request_bytes_max", what, why, "use 16 MiB or less, and keep large objects in an object store"));
     }
 }
 

@@ -46,11 +46,11 @@ mod store;
 mod system;
 mod write;
 
-pub use check::Report;
+pub use check::{REQUEST_BYTES_MAX, Report};
 pub use cluster::{Cluster, Running};
+pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredImage};
 pub use concur_core::{At, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
 pub use concur_core::{Freshness, Level, OtherHistory, ReadToken};
-pub use concur_core::{Loader, StateLost, StoredImage};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, find, registry};
 pub use concur_kv as kv;

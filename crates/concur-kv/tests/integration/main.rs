@@ -2,6 +2,7 @@
 
 mod auth;
 mod image;
+mod large_answers;
 mod model;
 mod per_key;
 mod retention;

@@ -168,6 +168,14 @@ impl StateMachine for Witness {
         self.kv.awaits_time()
     }
 
+    fn deadline_allowance_ms(&self) -> Option<u64> {
+        self.kv.deadline_allowance_ms()
+    }
+
+    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
+        self.kv.set_deadline_allowance_ms(allowance_ms);
+    }
+
     fn query(&self, query: &[u8]) -> Bytes {
         let chains = self.chains.iter().map(|(&id, chain)| (id, chain.count)).collect();
         self.notes.borrow_mut().looked.push(Looked { query: Bytes::copy_from_slice(query), chains });

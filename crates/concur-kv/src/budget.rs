@@ -1,0 +1,114 @@
+//! Limits on the size of an answer.
+//!
+//! A small request can ask for a huge answer, such as a transaction that reads one range a hundred times. The index knows the size of every
+//! record, so the store charges each part of an answer to a [`Budget`] before it reads the values. Once the budget is exceeded it builds
+//! nothing more, and the caller gets an [`Oversized`]. The budget never affects what a command writes.
+
+use crate::Revision;
+use crate::command::FORMAT;
+use crate::index::Version;
+use bytes::Bytes;
+use concur_core::{Malformed, Reader, Wire};
+use std::fmt;
+
+/// The largest answer that a member builds in memory: its keys and values, and 64 bytes for each key.
+pub const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// The tag that follows those of [`Reply`](crate::Reply) in the encoding.
+const OVERSIZED: u8 = 10;
+
+/// The reply that replaces one above the size limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Oversized {
+    /// Whether the request was a write. If so, it was applied in full.
+    pub applied: bool,
+    /// For a transaction, whether its compares held.
+    pub succeeded: Option<bool>,
+    /// The store's revision after the request.
+    pub revision: Revision,
+}
+
+impl Oversized {
+    /// Decodes a reply if it is of this kind.
+    pub fn in_reply(reply: &Bytes) -> Option<Self> {
+        Self::from_bytes(reply).ok()
+    }
+
+    pub(crate) fn read_only(revision: Revision) -> Self {
+        Self { applied: false, succeeded: None, revision }
+    }
+}
+
+impl fmt::Display for Oversized {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let limit = ANSWER_BYTES_MAX >> 20;
+        if !self.applied {
+            return write!(f, "the answer is too large (limit {limit} MiB) and nothing was written: read fewer keys at a time");
+        }
+        let branch = match self.succeeded {
+            Some(true) => " (success branch)",
+            Some(false) => " (failure branch)",
+            None => "",
+        };
+        write!(f, "the write was applied{branch} and the store is at revision {}, but the answer is too large to return", self.revision)?;
+        write!(f, " (limit {limit} MiB, less for a retry in a session): do not repeat the write")
+    }
+}
+
+impl std::error::Error for Oversized {}
+
+impl Wire for Oversized {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend([FORMAT, OVERSIZED]);
+        (self.applied, self.succeeded, self.revision).put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        if (r.byte()?, r.byte()?) != (FORMAT, OVERSIZED) {
+            return Err(Malformed { what: "oversized reply" });
+        }
+        Ok(Self { applied: Wire::get(r)?, succeeded: Wire::get(r)?, revision: Wire::get(r)? })
+    }
+}
+
+/// Counts the size of one answer. The count depends only on the request and the replicated state, until it exceeds the limit.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    used_bytes: usize,
+    bytes_max: usize,
+}
+
+impl Budget {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { used_bytes: 0, bytes_max }
+    }
+
+    pub(crate) fn unlimited() -> Self {
+        Self::new(usize::MAX)
+    }
+
+    /// The budget of an answer that nobody needs.
+    pub(crate) fn exceeded() -> Self {
+        Self { used_bytes: 1, bytes_max: 0 }
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.used_bytes > self.bytes_max
+    }
+
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.used_bytes
+    }
+
+    /// Adds a part of the answer. Returns whether it may be built.
+    pub(crate) fn charge(&mut self, bytes: usize) -> bool {
+        self.used_bytes = self.used_bytes.saturating_add(bytes);
+        !self.is_exceeded()
+    }
+
+    /// Adds whole records. Returns whether they may be read.
+    pub(crate) fn charge_records<'a>(&mut self, mut versions: impl Iterator<Item = &'a Version>) -> bool {
+        !self.is_exceeded() && versions.all(|version| self.charge(version.size_bytes() as usize))
+    }
+}

@@ -1,0 +1,29 @@
+//! The state of a command that is [applied in slices](crate::incremental).
+
+use crate::LeaseId;
+use crate::command::{Command, DeleteRange, DueLease, Op};
+use crate::reply::{DeleteReply, OpReply};
+use std::collections::{VecDeque, btree_set};
+
+/// A command that is partly applied.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) command: Command,
+    /// The branches that a transaction takes.
+    pub(crate) path: Vec<bool>,
+    pub(crate) steps: VecDeque<Step>,
+    /// The replies of the finished operations, without their nesting.
+    pub(crate) replies: Vec<OpReply>,
+    pub(crate) expired: Vec<LeaseId>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Op(Op),
+    /// The rest of a range, and the reply so far.
+    DeleteRange(DeleteRange, DeleteReply),
+    /// Ends a lease if it is due at this logged time.
+    Expire(DueLease, u64),
+    /// The remaining keys of a lease that has ended.
+    DeleteLeaseKeys(btree_set::IntoIter<Box<[u8]>>),
+}
