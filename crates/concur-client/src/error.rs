@@ -1,6 +1,8 @@
 //! Why a request has no answer, and whether anything was done.
 
-use concur_kv::KvError;
+use bytes::Bytes;
+use concur_core::Malformed;
+use concur_kv::{KvError, Oversized};
 use std::error::Error;
 use tonic::{Code, Status};
 
@@ -13,8 +15,9 @@ pub enum ClientError {
     /// The timeout or the retry budget was used up before anything was applied.
     #[error("the request failed, and nothing was applied: {0}")]
     NotDone(String),
-    /// The timeout or the retry budget was used up. The command may have been applied, or may still be applied, once.
-    #[error("it is not known whether the command was applied: {0}")]
+    /// The timeout or the retry budget was used up. The command may have been applied, or may still be applied, once. A write whose
+    /// reply is too large ends here too; see [`ClientError::was_applied`].
+    #[error("{prefix}{0}", prefix = if self.was_applied() { "" } else { "it is not known whether the command was applied: " })]
     Unknown(String),
     /// The request cannot be served, wherever it is asked.
     #[error("refused: {0}")]
@@ -31,6 +34,25 @@ pub enum ClientError {
     /// The server answered with something that is no answer.
     #[error("the server sent an invalid answer: {0}")]
     Malformed(&'static str),
+}
+
+/// How the message for an applied write with an oversized reply begins.
+const APPLIED: &str = "the write was applied";
+
+impl ClientError {
+    /// Whether the write is known to be applied, and only its reply was too large to return.
+    pub fn was_applied(&self) -> bool {
+        matches!(self, Self::Unknown(why) if why.starts_with(APPLIED))
+    }
+
+    /// The error for a body that is not one of the store's replies.
+    pub(crate) fn of_reply(body: &Bytes, malformed: &Malformed) -> Self {
+        match Oversized::in_reply(body) {
+            Some(oversized) if oversized.applied => Self::Unknown(oversized.to_string()),
+            Some(oversized) => Self::Refused(oversized.to_string()),
+            None => Self::Malformed(malformed.what),
+        }
+    }
 }
 
 /// What a status means for trying again.

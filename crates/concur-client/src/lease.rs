@@ -113,7 +113,7 @@ async fn keep(store: Store, id: LeaseId, until: watch::Sender<Duration>) {
                 }
                 _ => break,
             },
-            Ok(Err(ClientError::Store(_))) => break,
+            Ok(Err(ClientError::Store(KvError::LeaseNotFound))) => break,
             Ok(Err(_)) | Err(_) => AGAIN_AFTER,
         };
     }

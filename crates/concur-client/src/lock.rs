@@ -89,7 +89,7 @@ impl Store {
         }
     }
 
-    /// Takes a lock with a lease; without success the answer is the revision at which somebody else held it.
+    /// Takes a lock with a lease; without success the answer is the store's revision at which somebody else held it.
     async fn take(&self, key: &Bytes, lease: LeaseId) -> Result<Result<FencingToken, u64>, ClientError> {
         let free = Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target: Target::Version(0) };
         let put = Op::Put(Put { key: key.clone(), lease, ..Put::default() });
@@ -98,24 +98,27 @@ impl Store {
         if let (false, Some(OpReply::Range(found))) = (txn.succeeded, txn.replies.first())
             && found.kvs.first().is_none_or(|kv| kv.lease != lease)
         {
-            return Ok(Err(found.kvs.first().map_or(0, |kv| unsigned(kv.mod_revision.0))));
+            return Ok(Err(unsigned(txn.revision.0)));
         }
         // Read while it is held, an epoch is no earlier than that of any holder before, and no later than that of any behind.
         let read = self.get(key.clone(), Level::Strong).await?;
         match read.value {
             Some(kv) if kv.lease == lease => Ok(Ok(FencingToken { epoch: read.stamp.epoch, revision: unsigned(kv.mod_revision.0) })),
-            other => Ok(Err(other.map_or(0, |kv| unsigned(kv.mod_revision.0)))),
+            _ => Ok(Err(unsigned(txn.revision.0))),
         }
     }
 
     /// Waits until a key changed after a revision, or for a moment.
     async fn wait_for_a_change(&self, key: &Bytes, revision: u64) {
         let change = async {
-            // A namespace ordered per key has no watches.
-            match self.watch(Watch { key: key.clone(), revision: revision + 1, ..Watch::default() }).await {
-                Ok(mut watching) => drop(watching.next().await),
-                Err(_) => std::future::pending().await,
+            let watching = self.watch(Watch { key: key.clone(), revision: revision + 1, ..Watch::default() }).await;
+            if let Ok(mut watching) = watching
+                && watching.next().await.is_ok()
+            {
+                return;
             }
+            // Polling remains where a watch fails: in a namespace ordered per key, or after a compaction.
+            std::future::pending().await
         };
         let _ = tokio::time::timeout(LOOK_INTERVAL, change).await;
     }

@@ -128,8 +128,8 @@ impl Store {
         let Stamped { value, stamp } = self.client.execute(command.to_bytes()).await?;
         match Reply::from_bytes(&value) {
             Ok(Reply::Refused(error)) => Err(error.into()),
-            Ok(value) => Ok(Stamped { value, stamp }),
-            Err(malformed) => Err(ClientError::Malformed(malformed.what)),
+            Ok(reply) => Ok(Stamped { value: reply, stamp }),
+            Err(malformed) => Err(ClientError::of_reply(&value, &malformed)),
         }
     }
 
@@ -145,7 +145,7 @@ fn answer(body: &Bytes) -> Result<Answer, ClientError> {
         Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(error.into()),
         Ok(Reply::Read(value)) => Ok(value),
         Ok(_) => Err(OTHER),
-        Err(malformed) => Err(ClientError::Malformed(malformed.what)),
+        Err(malformed) => Err(ClientError::of_reply(body, &malformed)),
     }
 }
 

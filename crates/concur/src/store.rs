@@ -3,7 +3,7 @@
 use crate::Running;
 use bytes::Bytes;
 use concur_core::{Footprint, Freshness, ReadToken, Wire};
-use concur_kv::{Answer, Command, DeleteRange, Kv, KvError, LeaseId, Put, Query, RangeQuery, Reply};
+use concur_kv::{Answer, Command, DeleteRange, Kv, KvError, LeaseId, Oversized, Put, Query, RangeQuery, Reply};
 use concur_server::handle::store::StoreHandle;
 use concur_server::handle::{Consistency, Handle, Level, ReadOptions, Refused, TokenRefused, Tokened};
 use concur_server::watch::{Create, Events, KeyChange, Told};
@@ -103,10 +103,21 @@ impl Running<Kv> {
 }
 
 impl Store {
-    /// Applies any command of the store. A lease without an ID gets one.
+    /// Applies any command of the store. A lease without an ID gets one. A write whose reply is too large fails with [`Refused::Unknown`].
     pub async fn execute(&self, command: &Command) -> Result<Reply, StoreError> {
-        let answer = self.handle.execute(None, encode(command), self.timeout).await;
-        Ok(decode(&answer.map_err(StoreError::Refused)?.body)?)
+        self.execute_bounded(command).await?.map_err(|oversized| match oversized.applied {
+            true => StoreError::Refused(Refused::Unknown),
+            false => KvError::RequestTooLarge.into(),
+        })
+    }
+
+    /// Like [`execute`](Self::execute), but says what was applied if the reply is above [`ANSWER_BYTES_MAX`](concur_kv::ANSWER_BYTES_MAX).
+    pub async fn execute_bounded(&self, command: &Command) -> Result<Result<Reply, Oversized>, StoreError> {
+        let body = self.handle.execute(None, encode(command), self.timeout).await.map_err(StoreError::Refused)?.body;
+        Ok(match Oversized::in_reply(&body) {
+            Some(oversized) => Err(oversized),
+            None => Ok(decode(&body)?),
+        })
     }
 
     /// Applies a command after everything that `token` names, and adds it to the token.
@@ -114,6 +125,9 @@ impl Store {
         let write = Tokened::Write { session: None, body: encode(command) };
         let (reply, covering) = self.handle.with_token(token.clone(), write, self.timeout).await?;
         *token = covering;
+        if Oversized::in_reply(&reply.body).is_some_and(|oversized| oversized.applied) {
+            return Err(TokenRefused::Refused(Refused::Unknown).into());
+        }
         Ok(decode(&reply.body)?)
     }
 
@@ -238,6 +252,7 @@ fn decode(body: &Bytes) -> Result<Reply, KvError> {
     match Reply::from_bytes(body) {
         Ok(Reply::Refused(error)) => Err(error),
         Ok(reply) => Ok(reply),
+        Err(_) if Oversized::in_reply(body).is_some() => Err(KvError::RequestTooLarge),
         Err(_) => Err(KvError::Malformed),
     }
 }
