@@ -207,8 +207,13 @@ impl Executed {
     /// A member reports how much time has passed since the tick `after`. Returns how much the group counts; `None` if that time was already
     /// counted.
     pub fn tick(&mut self, after: u64, by_ms: u64) -> Option<u64> {
+        self.tick_up_to(after, by_ms, ELAPSED_MS_MAX)
+    }
+
+    /// Like [`tick`](Self::tick), for a tick that may count up to `by_ms_max`.
+    pub fn tick_up_to(&mut self, after: u64, by_ms: u64, by_ms_max: u64) -> Option<u64> {
         let agreed = self.agreed.as_mut().filter(|agreed| agreed.ticks == after)?;
-        let by_ms = by_ms.min(ELAPSED_MS_MAX);
+        let by_ms = by_ms.min(by_ms_max);
         (agreed.ticks, agreed.ms) = (after + 1, agreed.ms.saturating_add(by_ms));
         self.changed_agreed = true;
         Some(by_ms)

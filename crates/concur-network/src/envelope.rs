@@ -91,6 +91,11 @@ pub enum Body {
         /// The frontier to apply first.
         frontier: Option<Frontier>,
     },
+    /// The term that the sender shows to clients. Needs feature level 4.
+    Term {
+        /// The term.
+        term: u64,
+    },
 }
 
 /// A part of what a replica applied, in its order.
@@ -226,7 +231,8 @@ impl Body {
             | Self::FollowWanted { .. }
             | Self::FeedGone {}
             | Self::BarrierWanted { .. }
-            | Self::Barrier { .. } => 64,
+            | Self::Barrier { .. }
+            | Self::Term { .. } => 64,
         }
     }
 }
@@ -271,6 +277,7 @@ wire_enum!(Body {
     10 => BarrierWanted { id, footprint },
     11 => Barrier { id, frontier },
     12 => HoldsNothing { incarnation },
+    13 => Term { term },
 });
 
 #[cfg(test)]

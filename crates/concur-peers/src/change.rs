@@ -70,6 +70,9 @@ pub enum Change {
         /// The level.
         level: u32,
     },
+    /// The next epoch has the proposer's configuration. Founders do this by themselves if their member lists spell the addresses
+    /// differently, so that all show one cluster id.
+    Confirm,
 }
 
 /// A member that is to join.
@@ -296,7 +299,9 @@ impl Configuration {
                 return Err(ChangeError::Same { what: format!("the group is at feature level {}", self.level) });
             }
             Change::Raise { level } => next.level = *level,
+            Change::Confirm => {}
         }
+        next.record_removals(self);
         if self.level < ASKED_LEVEL {
             // Until then only the number of the epoch says whether anybody asked for a change.
             next.asked = if self.epoch.0 > u64::from(self.level) { self.epoch } else { Epoch(0) };
@@ -431,7 +436,8 @@ impl Configuration {
         self.check_address(&peer, None)?;
         let id = self.free_numbers().next().ok_or(ChangeError::Full)?;
         self.last_id = u64::from(id.0);
-        self.members.push(Member { id, name, role, weight: 1, incarnation: 0, peer, client, region });
+        let uid = self.new_uid(&name);
+        self.members.push(Member { id, name, role, weight: 1, incarnation: 0, peer, client, region, uid });
         self.members.sort_by_key(|member| member.id);
         Ok(())
     }
@@ -486,6 +492,7 @@ impl std::fmt::Display for Change {
             Self::Switch { strategy } => write!(f, "switch to {strategy}"),
             Self::Move { id, peer, .. } => write!(f, "move {id} to {peer}"),
             Self::Raise { level } => write!(f, "raise the feature level to {level}"),
+            Self::Confirm => f.write_str("confirm the configuration"),
         }
     }
 }
@@ -506,6 +513,7 @@ wire_enum!(Change {
     7 => Switch { strategy },
     8 => Move { id, peer, client },
     9 => Raise { level },
+    10 => Confirm,
 });
 wire_enum!(Outcome { 0 => Done(configuration), 1 => Refused(error) });
 wire_enum!(ChangeError {

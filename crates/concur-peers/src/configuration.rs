@@ -1,8 +1,6 @@
 //! The configuration of one epoch: members, weights, quorums and strategy.
 
-use concur_core::{
-    Epoch, Malformed, QuorumRule, QuorumSystem, REPLICAS_MAX, Reader, ReplicaId, ReplicaSet, Strategy, Wire, wire_enum, wire_struct,
-};
+use concur_core::{Epoch, Malformed, QuorumRule, QuorumSystem, REPLICAS_MAX, Reader, ReplicaId, ReplicaSet, Strategy, Wire, wire_enum};
 
 /// The longest name, address, region or strategy, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 1024;
@@ -10,6 +8,11 @@ pub(crate) const TEXT_BYTES_MAX: usize = 1024;
 const COUNTED_MAX: u64 = 1 << 62;
 /// A bit of the encoded `term_base` which says that a feature level follows. Programs that know no feature levels refuse such an encoding.
 const LEVELLED: u64 = 1 << 62;
+/// From [`IDENTITY_LEVEL`] on, a bit of the encoded `term_base` which says that ids follow. Without ids an older program can still decode
+/// the configuration, and report its feature level.
+const IDENTIFIED: u64 = 1 << 61;
+/// How many removed members a configuration remembers.
+const REMOVED_MAX: usize = 32;
 
 /// The highest feature level that this program knows.
 ///
@@ -23,7 +26,10 @@ const LEVELLED: u64 = 1 << 62;
 /// | 1 | group time, which only decided entries move; leases and sessions expire by it |
 /// | 2 | batches that name what they follow; configurations that say what an operator asked for and when the history began |
 /// | 3 | engines that pack their entries into blocks, and stored indexes |
-pub const FEATURE_LEVEL: u32 = 3;
+/// | 4 | stored ids of the cluster and of added members; shared terms; ticks that adapt to the latency; short replies in sessions |
+pub const FEATURE_LEVEL: u32 = 4;
+/// The first feature level at which a configuration stores the ids of the cluster and of added members, and lists removed members.
+pub const IDENTITY_LEVEL: u32 = 4;
 
 /// The level from which a member's engine may use its second format.
 pub const PACKED_LEVEL: u32 = 3;
@@ -59,6 +65,10 @@ pub struct Configuration {
     /// The epoch in which the group's present history began: 0, or later if its state was restored or went on without a quorum. Known from
     /// [`ASKED_LEVEL`] on.
     pub history: Epoch,
+    /// The cluster id that clients see. 0 in a cluster that was founded below [`IDENTITY_LEVEL`], whose id follows from its members' names.
+    pub cluster_id: u64,
+    /// The name and [`uid`](Member::uid) of the members that were removed last, oldest first. Known from [`IDENTITY_LEVEL`] on.
+    pub removed: Vec<(String, u64)>,
 }
 
 /// One member.
@@ -80,6 +90,9 @@ pub struct Member {
     pub client: String,
     /// Its region, or empty.
     pub region: String,
+    /// The member id that clients see; each addition gets a new one. 0 for a founder, and for a member that was added below
+    /// [`IDENTITY_LEVEL`]: their ids follow from the cluster id and their names.
+    pub uid: u64,
 }
 
 /// The role of a member.
@@ -136,7 +149,7 @@ impl Configuration {
                 [peer, client, region].into_iter().for_each(String::clear);
             }
             (plain.epoch, plain.first, plain.term_base, plain.level) = (Epoch(0), None, 0, 0);
-            (plain.asked, plain.chosen, plain.history) = (Epoch(0), false, Epoch(0));
+            (plain.asked, plain.chosen, plain.history, plain.cluster_id) = (Epoch(0), false, Epoch(0), 0);
             plain
         };
         let asked = if self.level >= ASKED_LEVEL { self.asked.0 > 0 } else { self.epoch.0 > u64::from(self.level) };
@@ -158,6 +171,26 @@ impl Configuration {
     #[must_use]
     pub fn for_clients(&self) -> Self {
         Self { level: 0, ..self.clone() }
+    }
+
+    /// Lists the members of `before` that this configuration lacks as [removed](Self::removed).
+    pub fn record_removals(&mut self, before: &Self) {
+        if before.level < IDENTITY_LEVEL {
+            return;
+        }
+        let is_gone = |old: &&Member| self.named(&old.name).is_none_or(|member| member.uid != old.uid);
+        let gone: Vec<_> = before.members.iter().filter(is_gone).map(|old| (old.name.clone(), old.uid)).collect();
+        self.removed.extend(gone);
+        self.removed.drain(..self.removed.len().saturating_sub(REMOVED_MAX));
+    }
+
+    /// The [`uid`](Member::uid) of a member that is added in this epoch.
+    pub(crate) fn new_uid(&self, name: &str) -> u64 {
+        if self.level < IDENTITY_LEVEL {
+            return 0;
+        }
+        let bytes = name.bytes().chain(self.epoch.0.to_le_bytes()).chain(self.cluster_id.to_le_bytes());
+        bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)).max(1)
     }
 
     /// The member with this number.
@@ -222,13 +255,14 @@ impl Configuration {
 
 impl Wire for Configuration {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { epoch, strategy, members, counts, first, term_base, last_id, level, asked, chosen, history } = self;
+        let Self { epoch, strategy, members, counts, first, term_base, last_id, level, asked, chosen, history, cluster_id, removed } = self;
+        let has_ids = *level >= IDENTITY_LEVEL && (*cluster_id != 0 || !removed.is_empty() || members.iter().any(|member| member.uid != 0));
         epoch.put(out);
         strategy.put(out);
         members.put(out);
         counts.put(out);
         first.put(out);
-        (term_base | if *level == 0 { 0 } else { LEVELLED }).put(out);
+        (term_base | if *level == 0 { 0 } else { LEVELLED } | if has_ids { IDENTIFIED } else { 0 }).put(out);
         last_id.put(out);
         if *level > 0 {
             level.put(out);
@@ -237,6 +271,11 @@ impl Wire for Configuration {
             asked.put(out);
             chosen.put(out);
             history.put(out);
+        }
+        if has_ids {
+            cluster_id.put(out);
+            members.iter().for_each(|member| member.uid.put(out));
+            removed.put(out);
         }
     }
 
@@ -258,13 +297,39 @@ impl Wire for Configuration {
         if this.level >= ASKED_LEVEL {
             (this.asked, this.chosen, this.history) = (Wire::get(r)?, Wire::get(r)?, Wire::get(r)?);
         }
+        if this.level >= IDENTITY_LEVEL && this.term_base & IDENTIFIED != 0 {
+            this.term_base &= !IDENTIFIED;
+            this.cluster_id = Wire::get(r)?;
+            for member in &mut this.members {
+                member.uid = Wire::get(r)?;
+            }
+            this.removed = Wire::get(r)?;
+        }
         let short = |text: &String| text.len() <= TEXT_BYTES_MAX;
         let is_sound = |m: &Member| [&m.name, &m.peer, &m.client, &m.region].into_iter().all(short);
         let counted = this.epoch.0.max(this.term_base) < COUNTED_MAX;
         let sound = counted && this.members.is_sorted_by(|a, b| a.id < b.id) && this.members.iter().all(is_sound) && short(&this.strategy);
-        if sound { Ok(this) } else { Err(Malformed { what: "configuration" }) }
+        if sound && this.removed.len() <= REMOVED_MAX && this.removed.iter().all(|(name, _)| short(name)) {
+            Ok(this)
+        } else {
+            Err(Malformed { what: "configuration" })
+        }
     }
 }
 
-wire_struct!(Member { id, name, role, weight, incarnation, peer, client, region });
+// The configuration encodes `uid`, after everything that older programs read.
+impl Wire for Member {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.id.put(out);
+        self.name.put(out);
+        (self.role, self.weight, self.incarnation).put(out);
+        [&self.peer, &self.client, &self.region].into_iter().for_each(|text| text.put(out));
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        let ((id, name), (role, weight, incarnation), (peer, client, region)) = Wire::get(r)?;
+        Ok(Self { id, name, role, weight, incarnation, peer, client, region, uid: 0 })
+    }
+}
+
 wire_enum!(Role { 0 => Voter, 1 => Observer, 2 => Promised { replaces } });

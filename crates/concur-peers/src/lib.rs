@@ -26,5 +26,5 @@ mod configuration;
 mod disk;
 
 pub use change::{Change, ChangeError, Newcomer, Outcome};
-pub use configuration::{ASKED_LEVEL, Configuration, FEATURE_LEVEL, Member, PACKED_LEVEL, Role};
+pub use configuration::{ASKED_LEVEL, Configuration, FEATURE_LEVEL, IDENTITY_LEVEL, Member, PACKED_LEVEL, Role};
 pub use disk::{DiskSeen, DiskStart, OldCopy};

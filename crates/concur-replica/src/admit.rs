@@ -20,11 +20,17 @@ impl<M: StateMachine> Replica<M> {
         }
         while let Some(event) = self.inbox.pop_front() {
             match event {
+                Event::Request { request: Request::Read { .. }, .. } if self.is_applying() => self.defer(event, out),
                 Event::Request { token, request } => self.request(token, request, out),
                 Event::Message { from, bytes } => self.receive(from, &bytes, out),
                 Event::Durable(ticket) => self.durable(ticket, out),
                 Event::Stored(frontier) => self.stored(frontier, out),
-                Event::Peer(id, health) => self.peer(id, health),
+                Event::Peer(id, health) => {
+                    self.peer(id, health);
+                    if health == Health::Up {
+                        self.share_term_now(out);
+                    }
+                }
                 Event::Level(id, level) => self.knows_level(id, level),
                 Event::View(view, part) => self.view_read(view, part, out),
                 Event::Leave => {
@@ -114,7 +120,11 @@ impl<M: StateMachine> Replica<M> {
         }
         if let Some(chunk) = EncodedChunk::decode(bytes, self.settings.config.group) {
             self.heard(from);
-            return self.state(from, chunk, out);
+            return if self.is_applying() {
+                self.defer(Event::Message { from, bytes: bytes.clone() }, out)
+            } else {
+                self.state(from, chunk, out)
+            };
         }
         let Ok(envelope) = Envelope::decode(bytes) else {
             return out.notes.push(("malformed envelope dropped", None));
@@ -125,8 +135,12 @@ impl<M: StateMachine> Replica<M> {
         self.heard(from);
         let epoch = envelope.epoch;
         match envelope.body {
+            Body::State(_) | Body::StateWanted { .. } | Body::Feed(_) if self.is_applying() => {
+                self.defer(Event::Message { from, bytes: bytes.clone() }, out);
+            }
             // These messages are about the sender's state or that of others, so they hold in every epoch.
             Body::Progress { executed, stored, incarnation } => self.progress(from, executed, stored, incarnation, out),
+            Body::Term { term } => self.handle_term(term),
             Body::HoldsNothing { incarnation } => self.hear_of_no_state(from, incarnation),
             Body::StateWanted { transfer, chunk } => self.state_wanted(from, transfer, chunk, out),
             Body::State(chunk) => self.state(from, chunk.into(), out),

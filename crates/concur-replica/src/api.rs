@@ -259,7 +259,7 @@ impl std::fmt::Display for Refused {
         f.write_str(match self {
             Self::Busy => "too much waits; nothing was done, try again later",
             Self::Expired => "the time was up before anything was done",
-            Self::Unknown => "the time was up; the command may still be applied",
+            Self::Unknown => "the reply did not come in time, or was too large; the command may still be applied",
             Self::NoSession => "the session is not known: it expired or was never opened; nothing was done",
             Self::Stopping => "the node is stopping; nothing was done",
             Self::NeedsQuery => "in a namespace ordered per key this must be one query",

@@ -95,16 +95,30 @@ impl<M: StateMachine> Replica<M> {
         (level > self.settings.configuration.level).then_some(level)
     }
 
-    /// Raises the feature level once every member's program knows the next one. The voters take turns.
-    fn raise_level(&mut self, level: u32, out: &mut Output) {
+    /// Proposes a change that every voter wants. They take turns.
+    fn propose_in_turn(&mut self, change: Change, note: &'static str, out: &mut Output) {
         let seen = *self.level_seen.get_or_insert(self.now);
         if self.now.since(seen) < self.my_turn() {
             return;
         }
         self.level_seen = Some(self.now);
-        if self.propose_change(Change::Raise { level }, None, out).is_ok() {
-            out.notes.push(("feature level raised", None));
+        if self.propose_change(change, None, out).is_ok() {
+            out.notes.push((note, None));
         }
+    }
+
+    /// Tells the replica that another founder has derived a different cluster id. The voters then decide on one configuration.
+    pub fn confirm_configuration(&mut self) {
+        self.needs_confirmation = true;
+    }
+
+    /// Whether this replica was removed and nobody needs it any more: a quorum of the remaining voters has stored the present epoch. Until
+    /// then it may be the only member that knows of the decision.
+    pub fn is_released(&self) -> bool {
+        let configuration = &self.settings.configuration;
+        let has_entered = |(_, peer): &(&ReplicaId, &Peer)| peer.stored.as_ref().is_some_and(|stored| stored.epoch >= configuration.epoch);
+        let entered = || self.peers.iter().filter(has_entered).map(|(&id, _)| id).collect();
+        configuration.member(self.me()).is_none() && configuration.blocked(&self.settings.strategy, entered()).is_none()
     }
 
     /// The configuration that a change leads to, if that configuration could decide.
@@ -128,8 +142,7 @@ impl<M: StateMachine> Replica<M> {
         if strategy.traits.has_leader && next.first.is_none() {
             next.first = self.next_leader(caught_up.intersection(next.voters()));
         }
-        let term = self.life.vote().map_or(0, |protocol| protocol.inspect().ballot);
-        next.term_base += term + 1;
+        next.term_base = self.next_term_base();
         Ok(next)
     }
 
@@ -199,7 +212,11 @@ impl<M: StateMachine> Replica<M> {
         let Some(id) = promised.map(|member| member.id).find(|id| self.ready_to_vote(*id).is_ok()) else {
             self.promise_seen = None;
             if let Some(level) = self.next_level() {
-                return self.raise_level(level, out);
+                return self.propose_in_turn(Change::Raise { level }, "feature level raised", out);
+            }
+            // Only the first epoch of a history is derived by each member for itself.
+            if self.needs_confirmation && self.epoch() == self.settings.configuration.history {
+                return self.propose_in_turn(Change::Confirm, "configuration confirmed", out);
             }
             self.level_seen = None;
             return self.demote_absent_voter(out);

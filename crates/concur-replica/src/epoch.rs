@@ -67,6 +67,7 @@ impl<M: StateMachine> Replica<M> {
     /// Moves to another epoch and gives up what belongs to the old one.
     pub(crate) fn enter(&mut self, next: Configuration, mark: Mark<Bytes>, fresh: bool, out: &mut Output) {
         let before = self.settings.configuration.everyone();
+        self.terms.highest = self.term();
         if let Err(error) = self.settings.adopt(next) {
             panic!("{error}: a configuration must be checked before it is proposed");
         }

@@ -1,20 +1,28 @@
 //! The replica applies decided batches to the state machine, in order and each once.
 
 use crate::api::{Output, Refused, Reply};
-use crate::item::{self, Item, Outcome};
+use crate::item::{self, Item};
 use crate::replica::Replica;
+use crate::state::suspended::{BatchContext, PendingCommand, SuspendedBatch};
 use bytes::Bytes;
-use concur_core::{AnyInput, At, Batch, BatchId, Instance, Ordering, StateMachine, Value};
+use concur_core::{AnyInput, ApplyStep, At, Batch, Instance, Ordering, ReplyNeeds, StateMachine, Value};
 use concur_execution::{Level, Next, Seen, Since, Stamp};
 use std::collections::BTreeSet;
 
 /// How many items of a batch are decoded before the first of them is applied.
 const ITEMS_AHEAD: usize = 32;
+/// The feature level from which a session keeps a short reply in place of one above [`SESSION_REPLY_BYTES_MAX`].
+const SHORT_REPLY_LEVEL: u32 = 4;
+/// Every member builds and stores a session's replies.
+const SESSION_REPLY_BYTES_MAX: usize = 2 << 20;
+/// The limit below that level. Older programs have none, so this one only keeps a logged command from exhausting the memory.
+const LEGACY_SESSION_REPLY_BYTES_MAX: usize = 64 << 20;
 
 impl<M: StateMachine> Replica<M> {
     /// Applies everything that is next in order. Then tells the protocol which undecided instances it waits for.
     pub(crate) fn execute(&mut self, out: &mut Output) {
         while !self.life.is_outdated()
+            && !self.is_applying()
             && let Some(next) = self.sequencer.pop()
         {
             self.run(next, out);
@@ -88,8 +96,8 @@ impl<M: StateMachine> Replica<M> {
         if let Some(flight) = &flight {
             self.spacing.took(self.now.since(flight.proposed_at), self.now);
         }
-        let mut waiting = flight.map(|flight| flight.waiting).unwrap_or_default().into_iter();
-        let stamp = self.stamp(Level::Strong);
+        let waiting = flight.map(|flight| flight.waiting).unwrap_or_default().into_iter();
+        let mut context = BatchContext { id: batch.id, time_ms, mine, stamp: self.stamp(Level::Strong), waiting };
         let (mut decoded, mut items) = (item::decode(&batch.commands), std::mem::take(&mut self.items));
         let mut commands = 0;
         loop {
@@ -99,11 +107,13 @@ impl<M: StateMachine> Replica<M> {
             if items.len() > 1 {
                 self.machine.preload_commands(&mut items.iter().filter_map(Item::command));
             }
-            for item in items.drain(..) {
-                let token = waiting.next().flatten().map(|(token, _)| token);
-                let outcome = self.run_item(item, batch.id, time_ms, mine, out);
-                out.replies.extend(token.map(|token| (token, outcome.map(|body| Reply { body, stamp }))));
+            let mut ahead = items.drain(..);
+            if let Some(command) = ahead.find_map(|item| self.run_item(item, &mut context, out)) {
+                let rest: Vec<Item> = ahead.chain(decoded.take_while(|_| !is_last).map_while(Result::ok)).collect();
+                self.suspended = Some(Box::new(SuspendedBatch { context, command, rest: rest.into_iter() }));
+                return out.notes.push(("long command suspended", None));
             }
+            drop(ahead);
             if is_last {
                 out.notes.extend(sound.err().map(|_| ("malformed batch cut short", None)));
                 break;
@@ -113,59 +123,57 @@ impl<M: StateMachine> Replica<M> {
         if let Some(commands_min) = self.settings.bundle_commands_min {
             self.bundle.applied(batch.id, commands, commands_min, self.settings.batch_spacing.saturating_mul(2), self.now);
         }
-        // The remaining clients waited for commands that could not be decoded.
-        out.replies.extend(waiting.flatten().map(|(token, _)| (token, Err(Refused::Unknown))));
+        context.refuse_remaining(out);
     }
 
-    fn run_item(&mut self, item: Item, batch: BatchId, time_ms: u64, mine: bool, out: &mut Output) -> Outcome {
+    /// Applies an item and answers its client. Returns the command if the state machine has not finished it.
+    pub(crate) fn run_item(&mut self, item: Item, context: &mut BatchContext, out: &mut Output) -> Option<PendingCommand> {
+        let BatchContext { id: batch, time_ms, mine, stamp, .. } = *context;
+        let token = context.waiting.next().flatten().map(|(token, _)| token);
+        let mut outcome = Ok(Bytes::new());
         match item {
-            Item::Apply { session: None, body } if !mine => {
-                self.machine.apply_unanswered(&body, &At { time_ms });
-                self.executed.keep_since(|| Since::Command { body, time_ms });
-                Ok(Bytes::new())
-            }
-            Item::Apply { session: None, body } => Ok(self.apply(body, time_ms)),
-            Item::Apply { session: Some(place), body } => match self.executed.seen(place, time_ms) {
-                Seen::First => {
-                    let reply = self.apply(body, time_ms);
-                    self.executed.keep_reply(place, reply.clone());
-                    Ok(reply)
-                }
-                Seen::Before(reply) => Ok(reply),
-                Seen::NoSession => Err(Refused::NoSession),
+            Item::Apply { session, body } => match session.map_or(Seen::First, |place| self.executed.seen(place, time_ms)) {
+                Seen::First => return self.apply(body, PendingCommand { token, session }, context, out),
+                Seen::Before(reply) => outcome = Ok(reply),
+                Seen::NoSession => outcome = Err(Refused::NoSession),
             },
-            Item::Query { body } if mine => Ok(self.machine.query(&body)),
-            Item::Query { .. } => Ok(Bytes::new()),
-            Item::Open { session } => {
-                self.executed.open(session, time_ms);
-                Ok(Bytes::new())
-            }
-            Item::Expire { idle_ms } => {
-                self.executed.expire(idle_ms, time_ms);
-                Ok(Bytes::new())
-            }
-            Item::Tick { after, by_ms } => {
-                self.tick(after, by_ms, mine);
-                Ok(Bytes::new())
-            }
-            Item::Take => {
-                self.take_state(batch, mine, out);
-                Ok(Bytes::new())
-            }
-            // The sequencer has seen to it.
-            Item::Behind { .. } => Ok(Bytes::new()),
-            Item::State { of, part, parts, entries } => {
-                self.take_over_state(of, (part, parts), entries, out);
-                Ok(Bytes::new())
-            }
-            Item::After { .. } => Ok(Bytes::new()), // `run_batch` has seen to it.
+            Item::Query { body } if mine => outcome = Ok(self.machine.query(&body)),
+            Item::Open { session } => self.executed.open(session, time_ms),
+            Item::Expire { idle_ms } => self.executed.expire(idle_ms, time_ms),
+            Item::Tick { after, by_ms } => self.tick(after, by_ms, None, context),
+            Item::AdaptiveTick { after, by_ms, allowance_ms } => self.tick(after, by_ms, Some(allowance_ms), context),
+            Item::Take => self.take_state(batch, mine, out),
+            Item::State { of, part, parts, entries } => self.take_over_state(of, (part, parts), entries, out),
+            // Only its origin answers a query. The sequencer has handled `Behind`, and `run_batch` has handled `After`.
+            Item::Query { .. } | Item::Behind { .. } | Item::After { .. } => {}
         }
+        out.replies.extend(token.map(|token| (token, outcome.map(|body| Reply { body, stamp }))));
+        None
     }
 
-    fn apply(&mut self, body: Bytes, time_ms: u64) -> Bytes {
-        let reply = self.machine.apply(&body, &At { time_ms });
+    fn apply(&mut self, body: Bytes, command: PendingCommand, context: &BatchContext, out: &mut Output) -> Option<PendingCommand> {
+        let is_legacy = self.settings.configuration.level < SHORT_REPLY_LEVEL;
+        let session_bytes_max = command.session.map(|_| if is_legacy { LEGACY_SESSION_REPLY_BYTES_MAX } else { SESSION_REPLY_BYTES_MAX });
+        let time_ms = context.time_ms;
+        let step = self.machine.begin_apply(&body, &At { time_ms }, ReplyNeeds::new(context.mine, session_bytes_max));
         self.executed.keep_since(|| Since::Command { body, time_ms });
-        reply
+        self.complete_command(step, command, context, out)
+    }
+
+    /// Hands out the replies of a command that is done. Returns one that is not.
+    pub(crate) fn complete_command(
+        &mut self,
+        step: ApplyStep,
+        command: PendingCommand,
+        context: &BatchContext,
+        out: &mut Output,
+    ) -> Option<PendingCommand> {
+        let ApplyStep::Done { answer, session_reply } = step else { return Some(command) };
+        if let Some(place) = command.session {
+            self.executed.keep_reply(place, session_reply);
+        }
+        out.replies.extend(command.token.map(|token| (token, Ok(Reply { body: answer, stamp: context.stamp }))));
+        None
     }
 
     /// The stamp for a reply from the present state.

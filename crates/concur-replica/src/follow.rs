@@ -245,13 +245,17 @@ impl<M: StateMachine> Replica<M> {
             // Either this replica votes in the later epoch, or the source sent its entries in a wrong order.
             let gap = total && epoch == self.epoch() && instance.number != self.sequencer.executed_count();
             let nowhere = matches!(&value, Value::Seal(seal) if !self.leads_on(seal));
-            if epoch > self.epoch() || self.life.changes_epoch() || gap || nowhere {
+            if epoch > self.epoch() || self.life.changes_epoch() || self.is_applying() || gap || nowhere {
                 self.following.expected = None;
                 break;
             }
             any = true;
             self.sequencer.follow(instance, order.clone());
             self.run(Next { instance, value, order }, out);
+            // A voter has given up its own sequencer, so it must reach the reconfiguration entry in this step.
+            while self.life.votes() && self.is_applying() {
+                self.resume_batch(out);
+            }
         }
         if any {
             self.following.progressed_at = self.now;

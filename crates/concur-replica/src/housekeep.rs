@@ -4,7 +4,7 @@ use crate::api::{Output, Refused};
 use crate::item::Item;
 use crate::replica::Replica;
 use crate::state::pending::Waiting;
-use concur_core::{StateMachine, Time};
+use concur_core::{ELAPSED_MS_AHEAD, StateMachine, Time};
 
 impl<M: StateMachine> Replica<M> {
     /// Does the periodic work: expired requests, idle sessions, progress.
@@ -32,6 +32,7 @@ impl<M: StateMachine> Replica<M> {
         self.take_turns_to_tick(leader);
         self.spacing.decided_by(self.epoch(), leader);
         self.reconcile(out);
+        self.share_term(out);
         self.tell_progress(out);
     }
 
@@ -42,7 +43,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.sessions_at = self.now + self.settings.session_ttl / 4;
-        let idle_ms = u64::try_from(self.settings.session_ttl.as_millis()).unwrap_or(u64::MAX);
+        // The table of sessions adds only the default allowance.
+        let extra_ms = self.allowance_ms() - ELAPSED_MS_AHEAD;
+        let idle_ms = u64::try_from(self.settings.session_ttl.as_millis()).unwrap_or(u64::MAX).saturating_add(extra_ms);
         if self.executed.any_idle(idle_ms, self.wall_ms) {
             self.queue(Waiting::new(None, Item::Expire { idle_ms }, Time(u64::MAX)), out);
         }

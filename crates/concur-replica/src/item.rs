@@ -1,6 +1,5 @@
 //! The items of a batch.
 
-use crate::api::Refused;
 use bytes::Bytes;
 use concur_core::{BatchId, Frontier, Malformed, Reader, SessionId, Wire, wire_enum};
 use concur_execution::{Entries, InSession};
@@ -61,6 +60,15 @@ pub(crate) enum Item {
         /// The number of the earlier batch.
         number: u64,
     },
+    /// A [`Tick`](Self::Tick) that may count up to the present allowance, and sets the next one. Needs feature level 4.
+    AdaptiveTick {
+        /// See [`Tick`](Self::Tick).
+        after: u64,
+        /// See [`Tick`](Self::Tick).
+        by_ms: u64,
+        /// What deadlines get on top from here on.
+        allowance_ms: u64,
+    },
 }
 
 wire_enum!(Item {
@@ -73,6 +81,7 @@ wire_enum!(Item {
     6 => State { of, part, parts, entries },
     7 => After { number },
     8 => Behind { frontier },
+    9 => AdaptiveTick { after, by_ms, allowance_ms },
 });
 
 impl Item {
@@ -87,7 +96,7 @@ impl Item {
             Self::Apply { body, .. } | Self::Query { body } => 16 + body.len(),
             Self::State { entries, .. } => 32 + entries.iter().map(|(key, value)| 16 + key.len() + value.len()).sum::<usize>(),
             Self::Behind { frontier } => 16 + 16 * frontier.lanes.len(),
-            Self::Open { .. } | Self::Expire { .. } | Self::Tick { .. } | Self::Take | Self::After { .. } => 16,
+            Self::Open { .. } | Self::Expire { .. } | Self::Tick { .. } | Self::AdaptiveTick { .. } | Self::Take | Self::After { .. } => 16,
         }
     }
 }
@@ -106,6 +115,3 @@ pub(crate) fn behind(commands: &Bytes) -> Option<Frontier> {
         _ => None,
     }
 }
-
-/// The result of applying an item.
-pub(crate) type Outcome = Result<Bytes, Refused>;

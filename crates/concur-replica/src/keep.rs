@@ -21,7 +21,7 @@ impl<M: StateMachine> Replica<M> {
         self.keeping.owed = true;
         let is_little = self.window.passed_bytes().abs_diff(self.keeping.handed_bytes) < self.settings.bulk_bytes_min;
         let gathers = is_little && !self.unstored && !self.keeping.waits;
-        if (self.keeping.everything || gathers) && !self.hurried {
+        if self.is_applying() || ((self.keeping.everything || gathers) && !self.hurried) {
             return;
         }
         let next = self.bulk();
@@ -77,7 +77,7 @@ impl<M: StateMachine> Replica<M> {
     /// The changes that no step has handed out; call it after the writes of the last. If the machine
     /// [reports everything](Self::reports_everything), this goes through its whole state, so wait until the engine has room.
     pub fn take_owed(&mut self) -> Option<Bulk> {
-        self.keeping.owed.then(|| self.bulk())
+        (self.keeping.owed && !self.is_applying()).then(|| self.bulk())
     }
 
     /// Whether the state machine reports its whole state instead of its changes.
@@ -98,8 +98,7 @@ impl<M: StateMachine> Replica<M> {
             let changes = self.image().into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
             return Bulk { changes, mark, urgent, whole: true };
         }
-        let mut changes: Vec<Change> = Vec::with_capacity(reported.len() + executed.len() + 2);
-        changes.extend(prefixed(MACHINE_PREFIX, reported));
+        let mut changes = prefixed(MACHINE_PREFIX, reported);
         changes.extend(prefixed(EXECUTED_PREFIX, executed));
         changes.push(Change { key: Bytes::from_static(MARK_KEY), value: Some(mark.to_bytes()) });
         if reconfigured {

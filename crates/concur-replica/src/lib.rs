@@ -58,6 +58,8 @@ mod source;
 mod start;
 mod state;
 mod status;
+mod suspend;
+mod term;
 mod time;
 mod transfer;
 mod truncate;

@@ -27,7 +27,10 @@ impl<M: StateMachine> Replica<M> {
         }
         let (epoch, theirs) = (self.epoch(), executed.epoch);
         self.transfers.arrived(from, &stored);
-        if theirs < epoch {
+        let is_member = |id| self.settings.configuration.member(id).is_some();
+        // A removed member stops once it hears that the others have stored this epoch.
+        let was_removed = theirs == epoch && !is_member(from) && is_member(self.me());
+        if theirs < epoch || was_removed {
             self.tell_how_far(from, out);
         }
         self.hear_of_incarnation(from, incarnation);
@@ -70,6 +73,13 @@ impl<M: StateMachine> Replica<M> {
     /// A member that is silent for longer is probably down, since members tell their progress more often than this.
     pub(crate) fn silence(&self) -> std::time::Duration {
         self.settings.config.election * 4 + self.settings.config.heartbeat * 2 * PROGRESS_AGAIN
+    }
+
+    /// The members that have been silent for an election timeout longer than a live member can be. Their connections may still be open.
+    pub fn unresponsive(&self) -> ReplicaSet {
+        let config = &self.settings.config;
+        let silence_max = config.heartbeat * (PROGRESS_AGAIN + PROGRESS_EVERY) + config.election;
+        self.peers.iter().filter(|(_, peer)| self.now.since(peer.heard_at) > silence_max).map(|(&id, _)| id).collect()
     }
 
     /// How many decisions a member lags behind the most advanced one, as far as this replica knows. `None` if it is in another epoch or has

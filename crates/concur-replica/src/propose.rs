@@ -125,7 +125,13 @@ impl<M: StateMachine> Replica<M> {
             // A query is not a command, so the state machine is not asked for its footprint.
             Item::Query { .. } => footprint.join(waiting.footprint.as_deref().cloned().unwrap_or(Footprint::Everything)),
             Item::Open { session } => footprint.join(InSession::beginning(*session)),
-            Item::Expire { .. } | Item::Tick { .. } | Item::Take | Item::State { .. } | Item::After { .. } | Item::Behind { .. } => {
+            Item::Expire { .. }
+            | Item::Tick { .. }
+            | Item::AdaptiveTick { .. }
+            | Item::Take
+            | Item::State { .. }
+            | Item::After { .. }
+            | Item::Behind { .. } => {
                 footprint.join(Footprint::Everything);
             }
         }

@@ -82,7 +82,7 @@ impl<M: StateMachine> Replica<M> {
         }
         for since in since {
             match since {
-                Since::Command { body, time_ms } => drop(self.machine.apply(&body, &At { time_ms })),
+                Since::Command { body, time_ms } => self.machine.apply_unanswered(&body, &At { time_ms }),
                 Since::Elapsed { by_ms } => self.machine.elapse(by_ms),
             }
         }

@@ -16,6 +16,8 @@ use crate::state::peers::{Lately, Peer};
 use crate::state::pending::Pending;
 use crate::state::reads::Reads;
 use crate::state::spacing::Spacing;
+use crate::state::suspended::SuspendedBatch;
+use crate::state::terms::Terms;
 use crate::state::transfers::Transfers;
 use crate::state::window::Window;
 use bytes::Bytes;
@@ -61,6 +63,12 @@ pub struct Replica<M> {
     pub(crate) decided: bool,
     /// The last step left decisions unapplied, so that its records and votes could go first.
     pub(crate) owes_execution: bool,
+    /// The batch that is partly applied, and the events that wait for its end.
+    pub(crate) suspended: Option<Box<SuspendedBatch>>,
+    pub(crate) deferred: Vec<Event>,
+    pub(crate) terms: Terms,
+    /// Another founder has derived a different cluster id.
+    pub(crate) needs_confirmation: bool,
     pub(crate) haste: Haste,
     /// A buffer for the items of a batch; empty between two batches.
     pub(crate) items: Vec<Item>,
@@ -124,6 +132,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn step(&mut self, now: Time, wall_ms: u64, out: &mut Output) {
         self.now = self.now.max(now);
         self.wall_ms = wall_ms;
+        self.resume_batch(out);
         if self.owes_execution {
             if self.inbox.len() == 1 && matches!(self.inbox[0], Event::Durable(ticket) if ticket > self.durable) {
                 return self.admit(out);
@@ -155,7 +164,9 @@ impl<M: StateMachine> Replica<M> {
         if self.life.is_outdated() {
             return self.refuse_all(out);
         }
-        self.reply(out);
+        if !self.is_applying() {
+            self.reply(out);
+        }
         self.push_feed(out);
         self.store(out);
         if std::mem::take(&mut self.reconfigured) {
@@ -180,7 +191,7 @@ impl<M: StateMachine> Replica<M> {
         if self.life.is_outdated() {
             return Time(u64::MAX);
         }
-        if self.owes_execution {
+        if self.owes_execution || self.is_applying() {
             return self.now;
         }
         // On a busy replica other events cause steps anyway, and those do the housekeeping. So it waits half a heartbeat longer before it

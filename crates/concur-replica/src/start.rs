@@ -14,6 +14,7 @@ use crate::state::peers::{Lately, Peer};
 use crate::state::pending::Pending;
 use crate::state::reads::Reads;
 use crate::state::spacing::Spacing;
+use crate::state::terms::Terms;
 use crate::state::transfers::Transfers;
 use crate::state::window::Window;
 use crate::{Output, Recovered, Replica, Settings};
@@ -140,6 +141,10 @@ impl<M: StateMachine> Replica<M> {
             sessions_at: now,
             stopping: false,
             owes_execution: false,
+            suspended: None,
+            deferred: Vec::new(),
+            terms: Terms::default(),
+            needs_confirmation: false,
             haste: Haste::default(),
             items: Vec::new(),
             pace: Pace::new(now),

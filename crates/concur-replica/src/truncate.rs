@@ -2,7 +2,7 @@
 
 use crate::Replica;
 use crate::state::peers::{LAG_INSTANCES_MAX, Peer};
-use concur_core::{AnyInput, Frontier, Ordering, Phase, ReplicaSet, StateMachine};
+use concur_core::{AnyInput, Floor, Frontier, Ordering, Phase, ReplicaSet, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
     /// Tells the protocol the truncation point.
@@ -11,6 +11,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let floor = match self.settings.strategy.traits.order {
+            _ if self.settings.strategy.traits.floor == Floor::AllVoters => self.floor_among(self.settings.config.others()),
             // What is truncated already needs no second look.
             Ordering::Total if self.stored == self.floor => None,
             Ordering::Total => Some(self.stored.clone()),

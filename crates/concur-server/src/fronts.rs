@@ -14,7 +14,7 @@ use crate::handle::Handle;
 use crate::handle::store::StoreHandle;
 use crate::identity::Identity;
 use crate::metrics::{Labels, Metrics, PeerMetrics};
-use crate::native::{Namespace, Native, Served};
+use crate::native::{Namespace, Native, Served, stream_range};
 use crate::node::error::io;
 use crate::node::{GroupOptions, Measure, NodeError, NodeOptions, Synced};
 use crate::serve::{Answering, Calling, Direct, Dispatch, Intake, Received, Responder, text};
@@ -45,6 +45,7 @@ pub(crate) struct Fronts {
     /// By namespace, the level of native reads that name none.
     pub(crate) reads: BTreeMap<String, Freshness>,
     etcd: Option<Etcd>,
+    etcd_namespace: Option<String>,
     /// Authenticates callers.
     authority: Arc<Authority>,
     /// Metrics of the streams between members, for etcd's page.
@@ -83,6 +84,7 @@ impl Fronts {
         let metrics = Arc::new(metrics);
         if group.id == options.etcd_group {
             self.links = metrics.peers.clone();
+            self.etcd_namespace = Some(group.name.clone());
             let etcd = Etcd::new(store.clone(), identity, etcd_limits(options), metrics.clone());
             self.etcd = Some(etcd.guarded_by(self.authority.clone()));
         }
@@ -116,6 +118,7 @@ impl Fronts {
         let Some(clients) = self.clients else { return Ok(()) };
         let served = Served {
             identity,
+            etcd_namespace: self.etcd_namespace,
             name,
             region: options.region().to_owned(),
             request_time_max: options.request_time_max,
@@ -166,7 +169,8 @@ impl ClientServices {
         if let Some(call) = request.uri().path().strip_prefix(NATIVE) {
             // A watch sends requests for as long as it is open.
             let (streams, intake) = (call == "Watch", &self.intake);
-            return self.native.clone().call(request.map(|body| if streams { body } else { Body::new(intake.take(body)) }));
+            let answering = self.native.clone().call(request.map(|body| if streams { body } else { Body::new(intake.take(body)) }));
+            return Box::pin(async move { answering.await.map(stream_range) });
         }
         match &self.etcd {
             Some(front) => front.route(request),

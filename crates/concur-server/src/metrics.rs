@@ -153,6 +153,8 @@ pub struct Metrics {
     epochs: Mutex<epochs::Epochs>,
     /// The strategy with which the node started: the registry has it as a label.
     strategy: String,
+    /// The id that `etcd_server_id` was registered with.
+    member_id: u64,
     /// Bytes to and from clients.
     pub traffic: Arc<Traffic>,
     /// How long the log took to make its tail durable.
@@ -230,6 +232,7 @@ impl Metrics {
             states: States::default(),
             epochs: Mutex::default(),
             strategy: labels.strategy.clone(),
+            member_id: identity.member,
             traffic: Arc::default(),
             wal_fsync_seconds: Seconds { first: 0.001 / 16.0, count: 18 }.new_metric(),
             backend_commit_seconds: Seconds { first: 0.001 / 16.0, count: 18 }.new_metric(),
@@ -389,6 +392,9 @@ impl Metrics {
         if text::encode(&mut page, &self.registry).is_err() {
             page.clear();
             let _ = writeln!(page, "# EOF");
+        }
+        if identity.member != self.member_id {
+            page = page.replace(&format!("server_id=\"{:x}\"", self.member_id), &format!("server_id=\"{:x}\"", identity.member));
         }
         if node.strategy != self.strategy && !node.strategy.is_empty() {
             page = page.replace(&strategy_label(&self.strategy), &strategy_label(node.strategy));

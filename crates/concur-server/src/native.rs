@@ -8,7 +8,8 @@
 //! asked. Any other status means that every node would refuse the request.
 //!
 //! In a store with auth on, a request carries a token obtained through etcd's API, and a command or query runs with that user's
-//! permissions. Changes and snapshots need the role `root`; everything else needs a user.
+//! permissions. Changes and snapshots need the role `root`; everything else needs a user. Namespaces share a node's links and
+//! disk, so while auth is on in etcd's namespace, administering any other needs that `root` too.
 //!
 //! A read names its level, and a token where the level rests on one ([`ReadToken`]). The stamp says at which level it was served, which is a
 //! weaker one only if the request allows that, and has the token that covers the answer too.
@@ -18,10 +19,12 @@
 
 mod guard;
 mod namespace;
+mod range;
 mod snapshot;
 pub(crate) mod watch;
 
 pub(crate) use namespace::Namespace;
+pub(crate) use range::stream_range;
 
 use guard::Who;
 
@@ -57,7 +60,10 @@ pub struct Native {
 
 /// What is served, and who serves it.
 pub(crate) struct Served {
+    /// The ids at the start.
     pub(crate) identity: Identity,
+    /// The namespace that etcd's API serves, if it is on this node.
+    pub(crate) etcd_namespace: Option<String>,
     /// The member's name, and its region, which may be empty.
     pub(crate) name: String,
     pub(crate) region: String,
@@ -111,6 +117,11 @@ impl Native {
         }
     }
 
+    fn identity(&self) -> Identity {
+        let store = self.shared.etcd_namespace.as_ref().and_then(|name| self.shared.stores.get(name));
+        store.and_then(|store| store.pulse().identity()).unwrap_or(self.shared.identity)
+    }
+
     fn timeout(&self, deadline_ms: u32) -> Duration {
         let own = Duration::from_millis(u64::from(deadline_ms));
         if own.is_zero() { self.shared.request_time_max } else { own.min(self.shared.request_time_max) }
@@ -130,7 +141,7 @@ impl Native {
             namespace: namespace.to_owned(),
             epoch: stamp.epoch.0,
             position: stamp.position,
-            node: self.shared.identity.member,
+            node: self.identity().member,
             region: self.shared.region.clone(),
             name: self.shared.name.clone(),
             token: if token.is_empty() { Bytes::new() } else { token.to_bytes() },
@@ -154,7 +165,7 @@ impl Concur for Native {
         let shown = guard::shown(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
-        self.permit(name, &shown, Who::Root).await?;
+        self.permit_administration(name, &shown).await?;
         let change = Change::from_bytes(&request.change).map_err(|_| Status::invalid_argument("this change cannot be read"))?;
         let reply = namespace.change(change, self.timeout(request.deadline_ms)).await.map_err(refused)?;
         let outcome = match Outcome::from_bytes(&reply.body) {
@@ -168,13 +179,17 @@ impl Concur for Native {
         let shown = guard::shown(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
-        self.permit(name, &shown, Who::Root).await?;
+        // A namespace with users of its own decides who reads all of it.
+        match self.is_protected(name) {
+            true => self.permit(name, &shown, Who::Root).await?,
+            false => self.permit_administration(name, &shown).await?,
+        }
         let status = namespace.status().await.map_err(refused)?;
         let taken =
             || Status::resource_exhausted("this node sends another snapshot just now: try again when it is through, or ask another member");
         let permit = self.shared.snapshots.clone().try_acquire_owned().map_err(|_| taken())?;
         let kept = namespace.kept(CATCH_UP_MAX).await.map_err(refused)?;
-        let from = snapshot::From { cluster: self.shared.identity.cluster, node: self.shared.identity.member, group: status.group };
+        let from = snapshot::From { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
         Ok(Response::new(snapshot::stream(from, kept, permit)))
     }
 
@@ -210,7 +225,15 @@ impl Concur for Native {
         let command = self.command(name, &shown, request.command).await?;
         let what = Tokened::Write { session: place, body: command };
         let answer = namespace.with_token(token(&request.token)?, what, self.timeout(request.deadline_ms)).await;
-        let (reply, token) = answer.map_err(|why| token_refused(why, refused))?;
+        let is_full = self.shared.stores.get(name).is_some_and(|store| store.pulse().is_full());
+        let (reply, token) = answer.map_err(|why| {
+            token_refused(why, |why| match why {
+                Refused::Busy if is_full => {
+                    Status::resource_exhausted("this member's disk is full or too slow: it refuses writes that need space")
+                }
+                why => refused(why),
+            })
+        })?;
         Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp: self.stamp(name, reply.stamp, Freshness::Strong, &token) }))
     }
 
@@ -233,9 +256,18 @@ impl Concur for Native {
         let timeout = self.timeout(request.deadline_ms);
         let options = ReadOptions { level: (!is_unnamed).then_some(level), degrade: request.degrade };
         let default = self.shared.reads.get(name).copied().unwrap_or_default();
-        let (served, answer) = namespace.read(seen, options, default, body, timeout).await;
+        let (served, answer) = namespace.read(seen, options, default, body.clone(), timeout).await;
         let (reply, token) = answer.map_err(|why| token_refused(why, refused))?;
-        let mut response = Response::new(pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served, &token) });
+        let mut response = Response::new(pb::ReadReply::default());
+        match range::oversized_range(self.shared.stores.get(name), &body, &reply.body, timeout).await? {
+            None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served, &token) },
+            Some(range) => {
+                let covered = namespace.with_token(token, Tokened::Covered { wrote: false }, timeout).await;
+                let (reply, token) = covered.map_err(|why| token_refused(why, refused))?;
+                let reply = pb::ReadReply { answer: Bytes::new(), stamp: self.stamp(name, reply.stamp, served, &token) };
+                response.extensions_mut().insert(range::StreamedRange { range, reply });
+            }
+        }
         if is_unnamed && let Ok(text) = served.to_string().replace('µ', "u").parse() {
             response.metadata_mut().insert(LEVEL, text);
         }
@@ -249,20 +281,40 @@ impl Concur for Native {
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
         let shown = guard::shown(&request);
-        for name in self.shared.namespaces.keys() {
+        let protector = self.shared.etcd_namespace.as_ref().filter(|name| self.is_protected(name));
+        for name in self.shared.namespaces.keys().filter(|name| protector.is_none_or(|protector| protector == *name)) {
             self.permit(name, &shown, Who::User).await?;
         }
         let mut groups = Vec::new();
         for namespace in self.shared.namespaces.values() {
-            groups.push(wire_group(namespace.status().await.map_err(refused)?));
+            groups.push(namespace.status().await.map_err(refused)?);
         }
+        unify_member_ids(&mut groups, self.shared.etcd_namespace.as_deref());
+        let groups = groups.into_iter().map(wire_group).collect();
         Ok(Response::new(pb::StatusReply {
-            cluster: self.shared.identity.cluster,
-            node: self.shared.identity.member,
+            cluster: self.identity().cluster,
+            node: self.identity().member,
             name: self.shared.name.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             groups,
         }))
+    }
+}
+
+/// A node that was added to several namespaces has an id in each. Shows the one from etcd's namespace, or else from the first that has it.
+fn unify_member_ids(groups: &mut [GroupStatus], etcd_namespace: Option<&str>) {
+    let mut by_name = BTreeMap::new();
+    for group in groups.iter().filter(|group| Some(group.namespace.as_str()) == etcd_namespace).chain(groups.iter()) {
+        for status in &group.members {
+            by_name.entry(status.member.name.clone()).or_insert(status.node);
+        }
+    }
+    for group in groups {
+        let unified: BTreeMap<u64, u64> = group.members.iter().map(|status| (status.node, by_name[&status.member.name])).collect();
+        let members = group.members.iter_mut().map(|status| &mut status.node);
+        for id in members.chain(&mut group.voters).chain([&mut group.leader, &mut group.follows, &mut group.node]) {
+            *id = unified.get(id).copied().unwrap_or(*id);
+        }
     }
 }
 

@@ -66,6 +66,8 @@ pub enum Wires {
 pub struct Node<M: StateMachine> {
     options: NodeOptions,
     me: Me,
+    /// The ids that clients see, as of the start.
+    identity: crate::Identity,
     spread: Spread<M>,
     log: Log<FileDisk>,
     behind: SharedBehind,
@@ -124,6 +126,24 @@ impl<M: StateMachine> Node<M> {
         self
     }
 
+    /// Sets the addresses that member lists show for this node's clients, in place of the one in its options.
+    #[must_use]
+    pub fn with_advertised_clients(mut self, addresses: &[String]) -> Self {
+        if !addresses.is_empty() {
+            self.me.client_urls = addresses.iter().map(|address| concur_tls::url(address)).collect();
+        }
+        self
+    }
+
+    /// Sets the name that member lists show for this node, which the configuration knows only by its address.
+    #[must_use]
+    pub fn with_display_name(mut self, name: Option<&str>) -> Self {
+        if let Some(name) = name.filter(|name| *name != self.me.name) {
+            name.clone_into(&mut self.me.started_as);
+        }
+        self
+    }
+
     /// Holds true once every group of this node knows who proposes.
     pub fn ready(&self) -> watch::Receiver<bool> {
         self.ready.subscribe()
@@ -156,8 +176,8 @@ impl<M: StateMachine> Node<M> {
             #[cfg(feature = "serve")]
             Wires::Streams(listeners) => {
                 tracing::info!(addresses = ?listeners.addresses(), "listening for peers");
-                let memory = peers::Memory::read(self.dir.root());
-                let (peers, acceptor) = Peers::streams(self.me.clone(), memory, &self.options, self.fronts.links.clone());
+
+                let (peers, acceptor) = Peers::streams(self.me.clone(), self.dir.root(), &self.options, self.fronts.links.clone());
                 let listeners = listeners.diverting(acceptor.divert());
                 listeners.serve(&mut listening, acceptor, listen::peer_limits(), &Default::default(), close.subscribe())?;
                 peers
@@ -166,7 +186,7 @@ impl<M: StateMachine> Node<M> {
         #[cfg(feature = "serve")]
         {
             self.fronts.log_addresses();
-            let identity = crate::Identity { cluster: self.me.cluster, member: self.me.node };
+            let identity = self.identity;
             let (name, handles, stores) = (self.me.name.clone(), self.handles, self.stores);
             self.fronts.serve(Given { options: &self.options, identity, name, handles, stores }, &mut listening, close.subscribe())?;
         }
@@ -179,6 +199,7 @@ impl<M: StateMachine> Node<M> {
             engine_events: self.engine_events,
             peers,
             synced: self.synced,
+            etcd_group: self.options.etcd_group,
             checkpoint_bytes: self.options.checkpoint_bytes,
             reserve_bytes: self.options.reserve_bytes,
             stop_time_max: self.options.stop_time_max,
@@ -189,7 +210,7 @@ impl<M: StateMachine> Node<M> {
                 while listening.join_next().await.is_some() {}
             }),
         };
-        let host = Reach::Direct(Box::new(Host::start(parts, hosted)));
+        let host = Reach::Direct(Box::new(Host::start(parts, &hosted)));
         Driver::new(groups, self.behind, host, self.clock).run().await
     }
 }

@@ -10,20 +10,21 @@ mod alone;
 mod etcd;
 mod import;
 mod snapshot;
+mod staging;
 
 pub use crate::etcd::file::{
     DirectoryError as EtcdDirectoryError, FileError, FileOptions, LogError as EtcdLogError, Summary as EtcdSummary,
 };
 pub use crate::node::{EtcdDirectory, refuse_etcd};
-pub use alone::{Forced, go_on_alone};
+pub use alone::{Forced, force_new_cluster, go_on_alone};
 pub use import::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use snapshot::{Held, Restored, Summary, examine, look, restore};
 
 use crate::node::NodeError;
-use concur_store::dir::DirError;
+use concur_store::dir::{DataDir, DirError};
 use concur_store::engine::EngineError;
 use concur_store::snapshot::SnapshotError;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// By how much a forced epoch lies above the one before.
 const FORCED_EPOCHS: u64 = 1000;
@@ -51,8 +52,8 @@ pub enum OfflineError {
         /// Why.
         error: FileError,
     },
-    /// The revision can be raised only for a file of etcd's.
-    #[error("{} is a snapshot of Concur's own, and its revision is not raised: leave --bump-revision out", path.display())]
+    /// The revision cannot be raised.
+    #[error("{}: the revision cannot be raised, because the store is ordered per key or the number is too large", path.display())]
     NotRaised {
         /// The file.
         path: PathBuf,
@@ -122,6 +123,16 @@ impl From<EngineError> for OfflineError {
     fn from(error: EngineError) -> Self {
         Self::Node(error.into())
     }
+}
+
+/// The name of the member whose data directory this is, if it is one.
+pub fn member_name(data_dir: &Path) -> Result<Option<String>, OfflineError> {
+    Ok(DataDir::identity_of(data_dir)?.map(|identity| identity.name))
+}
+
+/// The revision that is `by` above another, if it leaves room to go on.
+fn raised(revision: i64, by: u64) -> Option<i64> {
+    revision.checked_add(i64::try_from(by).ok()?).filter(|&raised| raised < i64::MAX / 2)
 }
 
 /// How a store orders, in the words of the configuration.

@@ -16,5 +16,7 @@ pub(crate) mod pending;
 pub(crate) mod reads;
 pub(crate) mod shortest;
 pub(crate) mod spacing;
+pub(crate) mod suspended;
+pub(crate) mod terms;
 pub(crate) mod transfers;
 pub(crate) mod window;

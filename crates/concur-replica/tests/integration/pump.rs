@@ -37,6 +37,13 @@ pub(crate) struct Setup {
     pub(crate) reports_everything: bool,
     /// Something in the state machine expires.
     pub(crate) keeps_time: bool,
+    /// See [`Tally::allowance_ms`] and [`Tally::slow_steps`]. A slow command takes a step every millisecond.
+    pub(crate) allowance_ms: Option<u64>,
+    pub(crate) slow_steps: usize,
+    /// Multiplies [`HEARTBEAT`] and [`ELECTION`].
+    pub(crate) timeout_factor: u32,
+    /// Added to the travel time of every message.
+    pub(crate) one_way: Duration,
     pub(crate) votes_first: bool,
     pub(crate) bundle_commands_min: Option<usize>,
     pub(crate) seed: u64,
@@ -61,6 +68,10 @@ impl Setup {
             level: concur_peers::FEATURE_LEVEL,
             reports_everything: false,
             keeps_time: false,
+            allowance_ms: None,
+            slow_steps: 0,
+            timeout_factor: 1,
+            one_way: Duration::ZERO,
             votes_first: false,
             bundle_commands_min: None,
             seed: 1,
@@ -83,6 +94,8 @@ pub(crate) struct Node {
     /// The parts of views that were read and not offered yet, and the rest of the open view.
     pub(crate) views: VecDeque<Event>,
     pub(crate) holds_views: bool,
+    /// Requests for views that wait for the end of a slow command.
+    view_asks: Vec<ViewAsk>,
     /// What came of the snapshot that it fetches.
     pub(crate) coming: Collected,
     pub(crate) left: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
@@ -130,6 +143,7 @@ impl Pump {
             holds_engine: false,
             views: VecDeque::new(),
             holds_views: false,
+            view_asks: Vec::new(),
             coming: Collected::default(),
             left: BTreeMap::new(),
             life: 1,
@@ -163,8 +177,8 @@ impl Pump {
             epoch: Epoch(0),
             me: ReplicaId(index as u8),
             quorums: (self.setup.strategy.quorums)(ReplicaSet::first(self.setup.replicas)),
-            heartbeat: HEARTBEAT,
-            election: ELECTION,
+            heartbeat: HEARTBEAT * self.setup.timeout_factor,
+            election: ELECTION * self.setup.timeout_factor,
             window_max: 64,
             message_bytes_max: 1 << 20,
             retained_bytes_max: self.setup.retained_bytes_max,
@@ -220,6 +234,7 @@ impl Pump {
         let recovered = Recovered { records: node.records.clone(), image };
         let mut machine = Tally::new(settings.order == Ordering::Total);
         (machine.reports_everything, machine.keeps_time) = (self.setup.reports_everything, self.setup.keeps_time);
+        (machine.allowance_ms, machine.slow_steps) = (self.setup.allowance_ms, self.setup.slow_steps);
         let (rng, mut out) = (self.rng.fork(), Output::default());
         let replica = Replica::start(settings, recovered, machine, now, wall_ms, rng, &mut out)?;
         self.nodes[index].replica = Some(replica);
@@ -242,6 +257,7 @@ impl Pump {
             holds_engine: false,
             views: VecDeque::new(),
             holds_views: false,
+            view_asks: Vec::new(),
             coming: Collected::default(),
             left: BTreeMap::new(),
             life: 1,
@@ -280,6 +296,7 @@ impl Pump {
     /// Crashes a replica. Of what was not synced or stored, a prefix survives.
     pub(crate) fn crash(&mut self, index: usize) {
         let node = &mut self.nodes[index];
+        node.view_asks.clear();
         node.replica = None;
         let unsynced = (node.records.len() - node.durable) as u64;
         node.records.truncate(node.durable + self.rng.below(unsynced + 1) as usize);
@@ -350,6 +367,10 @@ impl Pump {
         let replica = self.nodes[index].replica.as_mut().expect("it runs");
         let mut out = Output::default();
         replica.step(now, wall_ms, &mut out);
+        // A replica that sends its votes first applies in the next step.
+        if replica.is_applying() || (self.setup.votes_first && replica.wake_at() <= now) {
+            return out;
+        }
         assert!(replica.wake_at() > now, "a step must leave no due work");
         let mut again = Output::default();
         replica.step(now, wall_ms, &mut again);
@@ -395,7 +416,9 @@ impl Pump {
         out.fetched.into_iter().for_each(|part| node.coming.add(part));
         node.engine.extend(out.install.map(|install| (true, node.coming.install(install))));
         node.engine.extend(out.bulk.map(|bulk| (bulk.whole, bulk)));
-        for ask in out.views {
+        node.view_asks.extend(out.views);
+        let is_applying = node.replica.as_ref().is_some_and(Replica::is_applying);
+        for ask in if is_applying { Vec::new() } else { std::mem::take(&mut node.view_asks) } {
             let read = node.read(ask, self.setup.transfer_bytes_max);
             node.views.extend(read);
         }
@@ -410,7 +433,8 @@ impl Pump {
             let twice = self.rng.chance(self.repeats);
             for _ in 0..=usize::from(twice) {
                 if !self.rng.chance(self.loss) {
-                    let delay = Duration::from_micros(self.rng.between(500, if self.loss > 0 { 20_000 } else { 1_500 }));
+                    let delay =
+                        self.setup.one_way + Duration::from_micros(self.rng.between(500, if self.loss > 0 { 20_000 } else { 1_500 }));
                     self.sent += 1;
                     let packet = (ReplicaId(index as u8), outgoing.to, outgoing.bytes.clone());
                     let before = self.packets.iter().filter(|(_, (from, to, _))| self.keeps_order && (*from, *to) == (packet.0, packet.1));
@@ -425,7 +449,9 @@ impl Pump {
     pub(crate) fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let wakes = self.nodes.iter().filter_map(|node| node.replica.as_ref().map(Replica::wake_at));
+            let wake_at =
+                |replica: &Replica<Tally>| if replica.is_applying() { self.now + Duration::from_millis(1) } else { replica.wake_at() };
+            let wakes = self.nodes.iter().filter_map(|node| node.replica.as_ref().map(wake_at));
             let packet = self.packets.first_key_value().map(|(&(due, _), _)| due);
             let Some(next) = wakes.chain(packet).min().filter(|&next| next <= end) else { break };
             self.now = self.now.max(next);

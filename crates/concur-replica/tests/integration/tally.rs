@@ -1,8 +1,10 @@
 //! A small state machine: a sum for each key.
 
 use bytes::Bytes;
-use concur_core::{At, Change, Corrupt, Footprint, StateMachine};
+use concur_core::{ApplyStep, At, Change, Corrupt, Footprint, ReplyNeeds, StateMachine};
 use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) const SLOW: u8 = 77;
 
 /// A command is a key and an amount to add, one byte each. The reply, and the answer to a query of the key, is the sum.
 #[derive(Debug, Default, Clone)]
@@ -15,6 +17,12 @@ pub(crate) struct Tally {
     /// Whether something in it expires, and how much time it was told has passed; that is not part of the state.
     pub(crate) keeps_time: bool,
     pub(crate) elapsed_ms: u64,
+    /// The allowance of deadlines, if ticks may change it.
+    pub(crate) allowance_ms: Option<u64>,
+    /// How many further steps a command with the amount [`SLOW`] takes.
+    pub(crate) slow_steps: usize,
+    /// The command that is partly applied, and its remaining steps.
+    pending: Option<(Bytes, At, usize)>,
     /// The logged time of the last command, in an order in which it may not fall.
     ordered_ms: Option<u64>,
 }
@@ -54,7 +62,32 @@ impl StateMachine for Tally {
         Bytes::copy_from_slice(&sum.to_le_bytes())
     }
 
+    fn begin_apply(&mut self, command: &Bytes, at: &At, _: ReplyNeeds) -> ApplyStep {
+        assert!(self.pending.is_none(), "a command began within another");
+        self.pending = Some((command.clone(), *at, if command.get(1) == Some(&SLOW) { self.slow_steps } else { 0 }));
+        self.continue_apply()
+    }
+
+    fn continue_apply(&mut self) -> ApplyStep {
+        match self.pending.take().expect("a command is pending") {
+            (command, at, 0) => ApplyStep::done(self.apply(&command, &at)),
+            (command, at, steps) => {
+                self.pending = Some((command, at, steps - 1));
+                ApplyStep::Pending
+            }
+        }
+    }
+
+    fn deadline_allowance_ms(&self) -> Option<u64> {
+        self.allowance_ms
+    }
+
+    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
+        self.allowance_ms = Some(allowance_ms);
+    }
+
     fn elapse(&mut self, by_ms: u64) {
+        assert!(self.pending.is_none(), "time passed within a command");
         self.elapsed_ms += by_ms;
     }
 
@@ -63,11 +96,13 @@ impl StateMachine for Tally {
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
+        assert!(self.pending.is_none(), "the state was used within a command");
         let sum = self.sums.get(&query[0]).map_or(0, |&(_, sum)| sum);
         Bytes::copy_from_slice(&sum.to_le_bytes())
     }
 
     fn changes(&mut self) -> Vec<Change> {
+        assert!(self.pending.is_none(), "the state was used within a command");
         let dirty = std::mem::take(&mut self.dirty);
         if self.reports_everything {
             return Change::everything(self.image());
@@ -77,10 +112,12 @@ impl StateMachine for Tally {
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        assert!(self.pending.is_none(), "the state was used within a command");
         Box::new(self.sums.iter().map(|(key, &sum)| (Bytes::copy_from_slice(&[*key]), value_of(sum))))
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        assert!(self.pending.is_none(), "the state was used within a command");
         let mut sums = BTreeMap::new();
         for (key, value) in entries {
             let numbers: [u8; 16] = value[..].try_into().map_err(|_| Corrupt::new("a sum"))?;

@@ -58,8 +58,12 @@ impl Etcd {
         let peer = address(&message.peer_ur_ls)?;
         let newcomer = Newcomer { name: concur_tls::host_port(&peer).to_owned(), peer: peer.clone(), ..Newcomer::default() };
         self.change(&caller, Change::Add { newcomer, votes: !message.is_learner }).await?;
-        let members = self.wire_members().await?;
-        let member = members.iter().find(|member| member.peer_ur_ls == [concur_tls::url(&peer)]).cloned();
+        let mut members = self.wire_members().await?;
+        let member = members.iter_mut().find(|member| member.peer_ur_ls == [concur_tls::url(&peer)]).map(|member| {
+            // The reply says what was asked for, although a voter first catches up as a learner.
+            member.is_learner = message.is_learner;
+            member.clone()
+        });
         Ok(Response::new(pb::MemberAddResponse { header: self.bare_header(), member, members }))
     }
 
@@ -140,7 +144,7 @@ impl Etcd {
 
 /// Whether a member that was added without a name has started: until then etcd's clients see no name.
 fn has_started(member: &Member) -> bool {
-    let unnamed = member.peer_urls.iter().any(|url| concur_tls::host_port(url) == member.name);
+    let unnamed = member.peer_urls.iter().any(|url| concur_tls::host_port(&concur_tls::address(url)) == member.name);
     !unnamed || !member.client_urls.is_empty()
 }
 
@@ -163,6 +167,9 @@ fn address(urls: &[String]) -> Result<String, Status> {
 }
 
 fn is_sound(url: &str) -> bool {
+    if let Some(("unix" | "unixs", path)) = url.split_once("://") {
+        return !path.is_empty();
+    }
     let known = url.starts_with("http://") || concur_tls::is_tls(url);
     known && concur_tls::host_port(url).rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
@@ -174,6 +181,7 @@ fn status_of(error: &ChangeError) -> Status {
         ChangeError::AddressTaken { .. } => errors::PEER_URL_EXISTS,
         ChangeError::NameTaken { .. } => errors::MEMBER_EXISTS,
         ChangeError::NoQuorum { .. } => errors::UNHEALTHY,
+        ChangeError::LastVoter { .. } => errors::MEMBER_NOT_ENOUGH_STARTED,
         ChangeError::Behind { .. } | ChangeError::NotSeen { .. } => errors::LEARNER_NOT_READY,
         ChangeError::Same { .. } => errors::MEMBER_NOT_LEARNER,
         ChangeError::NoVoter { .. } | ChangeError::NoLeader { .. } => errors::BAD_TRANSFEREE,

@@ -6,7 +6,7 @@
 use crate::handle::store::Refusal;
 use crate::handle::{Refused, TokenRefused};
 use crate::watch::{Ended, NotCreated};
-use concur_kv::KvError;
+use concur_kv::{KvError, Oversized};
 use tonic::{Code, Status};
 
 /// A refusal that etcd's clients know.
@@ -179,4 +179,9 @@ pub(crate) fn refused(refusal: Refusal) -> Status {
 /// What a client reads when the store refuses.
 pub(crate) fn kv_error(error: KvError) -> Status {
     Status::new(Code::from(error.grpc_code()), error.text())
+}
+
+/// The status for an answer above the size limit. Clients do not retry this code, which matters if the write was applied.
+pub(crate) fn oversized(oversized: Oversized) -> Status {
+    Status::out_of_range(format!("concur: {oversized}"))
 }

@@ -1,11 +1,11 @@
 //! The KV service.
 
 use super::levels::Wish;
-use super::{Caller, Etcd, Large, convert, kv_error, reads_all, unexpected, wide};
+use super::{Caller, Etcd, Large, RangeReader, convert, kv_error, reads_all, unexpected, wide};
 use crate::handle::Level;
 use crate::metrics::Call;
 use concur_core::Freshness;
-use concur_kv::{Answer, Asker, Command, LazyRange, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
+use concur_kv::{Answer, Asker, Command, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_server::Kv;
 use tokio::sync::mpsc;
@@ -15,8 +15,8 @@ use tonic::{Request, Response, Status};
 /// Chunks of a streamed range that wait for the client.
 const CHUNKS_MAX: usize = 2;
 
-/// Keys that are read at once.
-const PART_KEYS: usize = 4096;
+/// A chunk of a streamed range above this size is read again with fewer keys.
+const CHUNK_BYTES_MAX: usize = 8 << 20;
 
 /// Keys in the first chunk of a streamed range.
 const CHUNK_KEYS_FIRST: i64 = 64;
@@ -68,7 +68,7 @@ impl Etcd {
         if let Some(wish) = &wish {
             self.wait(wish, served, &caller).await?;
         }
-        let answer = self.read_range(query, level, &caller).await?;
+        let answer = RangeReader { store: &self.store, asker: &caller.asker, deadline: caller.deadline }.read(query, level).await?;
         let answer = match Large::of(self.header(answer.answer.revision), answer) {
             Err((header, answer)) => Response::new(convert::range_answer(header, answer)),
             Ok(large) => {
@@ -81,31 +81,6 @@ impl Etcd {
             Some(wish) => self.covered(wish, served, false, &caller, answer).await,
             None => Ok(answer),
         }
-    }
-
-    /// The keys of a range. Many are read in parts, all at the revision of the first, so that others have their turn in between.
-    async fn read_range(&self, query: RangeQuery, level: Level, caller: &Caller) -> Result<LazyRange, Status> {
-        let in_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
-        if !in_order || query.count_only || query.limit > 0 || query.range_end.is_empty() {
-            return self.part(query, None, level, caller).await;
-        }
-        let mut range = self.part(query.clone(), Some(PART_KEYS), level, caller).await?;
-        let revision = if query.revision > Revision::CURRENT { query.revision } else { range.answer.revision };
-        while let (true, Some(last)) = (range.answer.more, range.answer.kvs.last()) {
-            let rest = RangeQuery { key: [&last.key[..], &[0]].concat().into(), revision, ..query.clone() };
-            match self.part(rest, Some(PART_KEYS), Level::Eventual, caller).await {
-                Ok(part) => range.extend(part),
-                // It was compacted meanwhile, or revisions are each key's own.
-                Err(_) => return self.part(query, None, level, caller).await,
-            }
-        }
-        range.answer.count = range.answer.kvs.len() as u64;
-        Ok(range)
-    }
-
-    async fn part(&self, query: RangeQuery, keys_max: Option<usize>, level: Level, caller: &Caller) -> Result<LazyRange, Status> {
-        let asker = caller.asker.clone();
-        self.read(level, reads_all(), caller, move |kv| kv.range_lazily_as(&asker, &query, keys_max)).await?.map_err(kv_error)
     }
 
     pub(super) async fn do_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
@@ -213,9 +188,19 @@ impl Etcd {
     }
 
     async fn chunk(&self, query: &RangeQuery, left: i64, keys: i64, level: Level, caller: &Caller) -> Result<RangeAnswer, Status> {
-        let limit = if left > 0 { left.min(keys) } else { keys };
-        let query = RangeQuery { limit: if query.count_only { 0 } else { limit }, ..query.clone() };
-        match self.ask(Query::Range(query), level, caller).await? {
+        let mut limit = if left > 0 { left.min(keys) } else { keys };
+        let answer = loop {
+            let can_shrink = limit > 1 && query.sort_target == SortTarget::Key;
+            let query = Query::Range(RangeQuery { limit: if query.count_only { 0 } else { limit }, ..query.clone() });
+            if !can_shrink {
+                break self.ask(query, level, caller).await?;
+            }
+            match self.ask_within(query, CHUNK_BYTES_MAX, level, caller).await? {
+                Ok(answer) => break answer,
+                Err(_) => limit = (limit / 8).max(1),
+            }
+        };
+        match answer {
             Answer::Range(answer) => Ok(answer),
             _ => Err(unexpected()),
         }

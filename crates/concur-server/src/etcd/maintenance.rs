@@ -12,6 +12,10 @@ use super::{Caller, ETCD_VERSION, Etcd, errors, kv_error, reads_all, refused, un
 use crate::handle::Level;
 use crate::metrics::Call;
 
+/// JSON leaves a 0 out, so from this feature level on a store without keys has the hash of etcd's empty store.
+const NONZERO_HASH_LEVEL: u32 = 4;
+const EMPTY_HASH: u32 = 1_084_519_789;
+
 #[tonic::async_trait]
 impl Maintenance for Etcd {
     type SnapshotStream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
@@ -35,18 +39,18 @@ impl Maintenance for Etcd {
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         let done = async {
-            let answer = self.hash_at(0, &self.caller(Call::Hash, &request).await?).await?;
-            Ok(Response::new(pb::HashResponse { header: self.header(answer.revision), hash: fold(answer.hash) }))
+            let (answer, hash) = self.hash_at(0, &self.caller(Call::Hash, &request).await?).await?;
+            Ok(Response::new(pb::HashResponse { header: self.header(answer.revision), hash }))
         };
         self.metrics.count(Call::Hash, done).await
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         let done = async {
-            let answer = self.hash_at(request.get_ref().revision, &self.caller(Call::HashKv, &request).await?).await?;
+            let (answer, hash) = self.hash_at(request.get_ref().revision, &self.caller(Call::HashKv, &request).await?).await?;
             Ok(Response::new(pb::HashKvResponse {
                 header: self.header(answer.revision),
-                hash: fold(answer.hash),
+                hash,
                 compact_revision: answer.compacted.0,
                 hash_revision: answer.hash_revision.0,
             }))
@@ -145,6 +149,8 @@ impl Etcd {
             _ => return Err(unexpected()),
         };
         let node = self.store.status().await.map_err(refused)?;
+        // Both indexes count what is applied: the other count includes proposals that may be dropped, so it can fall.
+        let index = node.applied_index();
         let mut errors = node.errors;
         if node.leader == 0 {
             errors.push("etcdserver: no leader".into());
@@ -155,11 +161,12 @@ impl Etcd {
             version: ETCD_VERSION.into(),
             db_size: node.storage_bytes as i64,
             leader: node.leader,
-            raft_index: node.decided,
+            raft_index: index,
             raft_term: node.term,
-            raft_applied_index: node.executed,
+            raft_applied_index: index,
             errors,
-            db_size_in_use: node.storage_used_bytes as i64,
+            // An empty store uses a page too.
+            db_size_in_use: node.storage_used_bytes.max(node.storage_bytes.min(4096)) as i64,
             is_learner: node.observer,
             storage_version: ETCD_VERSION.into(),
             db_size_quota: store.quota_bytes as i64,
@@ -167,16 +174,22 @@ impl Etcd {
         }))
     }
 
-    async fn hash_at(&self, revision: i64, caller: &Caller) -> Result<HashAnswer, Status> {
-        let Answer::Hash(answer) = self.ask(Query::HashAt { revision: Revision(revision) }, Level::Eventual, caller).await? else {
+    /// The store's answer, and its hash in 32 bits.
+    async fn hash_at(&self, revision: i64, caller: &Caller) -> Result<(HashAnswer, u32), Status> {
+        let Answer::Hash(mut answer) = self.ask(Query::HashAt { revision: Revision(revision) }, Level::Eventual, caller).await? else {
             return Err(unexpected());
         };
-        if self.store.status().await.map_err(refused)?.level > 0 {
-            return Ok(answer);
+        // All members must report the same hash, also while some run an earlier release.
+        let level = self.store.status().await.map_err(refused)?.level;
+        if level == 0 {
+            let at = Revision(revision);
+            answer = self.read(Level::Eventual, reads_all(), caller, move |kv| kv.hash_of_history_at(at)).await?.map_err(kv_error)?;
         }
-        // Members of the first release may be present, and all members must report the same hash.
-        let at = Revision(revision);
-        self.read(Level::Eventual, reads_all(), caller, move |kv| kv.hash_of_history_at(at)).await?.map_err(kv_error)
+        let hash = match fold(answer.hash) {
+            0 if level >= NONZERO_HASH_LEVEL => EMPTY_HASH,
+            hash => hash,
+        };
+        Ok((answer, hash))
     }
 }
 

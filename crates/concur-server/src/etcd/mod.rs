@@ -27,6 +27,7 @@ mod levels;
 pub(crate) mod lock;
 mod maintenance;
 pub(crate) mod pages;
+mod range;
 mod slices;
 mod snapshot;
 mod turns;
@@ -36,8 +37,9 @@ mod wide;
 
 pub use crate::identity::{ETCD_VERSION, Identity};
 pub(crate) use convert::key_value;
-pub(crate) use errors::{kv_error, refused};
+pub(crate) use errors::{kv_error, oversized, refused};
 pub(crate) use maintenance::alarm_name;
+pub(crate) use range::RangeReader;
 pub(crate) use slices::Large;
 pub(crate) use watch::serve_watch;
 pub use wide::TXN_OPS_WIDE_MAX;
@@ -48,7 +50,7 @@ use crate::handle::store::StoreHandle;
 use crate::metrics::Metrics;
 use bytes::Bytes;
 use concur_core::{Footprint, Span, Wire};
-use concur_kv::{Answer, Asker, Command, Query, Reply, Revision};
+use concur_kv::{ANSWER_BYTES_MAX, Answer, Asker, Command, Oversized, Query, Reply, Revision};
 use concur_proto::etcdserverpb::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
 use std::sync::Arc;
@@ -91,7 +93,8 @@ impl Default for EtcdLimits {
 #[derive(Debug, Clone)]
 pub struct Etcd {
     pub(crate) store: StoreHandle,
-    pub(crate) identity: Identity,
+    /// The ids at the start; see [`Etcd::identity`].
+    identity: Identity,
     pub(crate) limits: EtcdLimits,
     pub(crate) metrics: Arc<Metrics>,
     /// Snapshots that may be sent at once.
@@ -113,6 +116,11 @@ impl Etcd {
         Self { authority, ..self }
     }
 
+    /// The ids of the cluster and of this member.
+    pub(crate) fn identity(&self) -> Identity {
+        self.store.pulse().identity().unwrap_or(self.identity)
+    }
+
     /// The largest message taken from a client.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.limits.request_bytes_max + self.limits.request_overhead_bytes
@@ -130,7 +138,9 @@ impl Etcd {
             match Reply::from_bytes(&reply) {
                 Ok(Reply::Refused(error)) => Err(kv_error(error)),
                 Ok(reply) => Ok(reply),
-                Err(_) => Err(Status::internal("concur: the store's reply cannot be read")),
+                Err(_) => {
+                    Err(Oversized::in_reply(&reply).map_or_else(|| Status::internal("concur: the store's reply cannot be read"), oversized))
+                }
             }
         }
     }
@@ -150,11 +160,15 @@ impl Etcd {
     }
 
     async fn ask(&self, query: Query, level: Level, caller: &Caller) -> Result<Answer, Status> {
+        self.ask_within(query, ANSWER_BYTES_MAX, level, caller).await?.map_err(oversized)
+    }
+
+    async fn ask_within(&self, query: Query, bytes_max: usize, level: Level, caller: &Caller) -> Result<Result<Answer, Oversized>, Status> {
         let asker = caller.asker.clone();
-        self.read(level, reads_all(), caller, move |kv| kv.answer_as(&asker, &query)).await.and_then(|answer| match answer {
-            Answer::Refused(error) => Err(kv_error(error)),
+        match self.read(level, reads_all(), caller, move |kv| kv.answer_within(&asker, &query, bytes_max)).await? {
+            Ok(Answer::Refused(error)) => Err(kv_error(error)),
             answer => Ok(answer),
-        })
+        }
     }
 
     async fn read<T, F>(&self, level: Level, footprint: Footprint, caller: &Caller, ask: F) -> Result<T, Status>
@@ -166,18 +180,13 @@ impl Etcd {
     }
 
     fn header(&self, revision: Revision) -> Option<ResponseHeader> {
-        Some(ResponseHeader {
-            cluster_id: self.identity.cluster,
-            member_id: self.identity.member,
-            revision: revision.0,
-            raft_term: self.store.pulse().term(),
-        })
+        let Identity { cluster, member } = self.identity();
+        Some(ResponseHeader { cluster_id: cluster, member_id: member, revision: revision.0, raft_term: self.store.pulse().term() })
     }
 
     /// The header of a reply that does not concern the store.
     fn bare_header(&self) -> Option<ResponseHeader> {
-        let term = self.store.pulse().term();
-        Some(ResponseHeader { cluster_id: self.identity.cluster, member_id: self.identity.member, revision: 0, raft_term: term })
+        self.header(Revision(0))
     }
 
     /// The deadline of a request with this metadata. Refuses a request that requires a leader while none is known.

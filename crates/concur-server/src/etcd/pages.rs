@@ -1,7 +1,7 @@
 //! The pages that a client listener serves over plain HTTP: health, readiness, version, metrics.
 //!
 //! The pages, their checks and their queries are etcd's. `/health` succeeds if no alarm is armed, a leader is known and a linearizable read
-//! went through. `/livez` says that the process answers from its state; `/readyz` that it can serve. Both list their checks with `?verbose`
+//! went through. `/livez` says that the node answers; `/readyz` that it can serve. Both list their checks with `?verbose`
 //! and leave out those that `?exclude` names; each check has a page of its own below (`/readyz/linearizable_read`).
 //!
 //! Not here: the JSON gateway and the console.
@@ -18,6 +18,7 @@ use tower_service::Service;
 
 use crate::etcd::{ETCD_VERSION, Etcd, alarm_name, reads_all};
 use crate::handle::Level;
+use crate::handle::store::Refusal;
 use crate::metrics;
 use crate::serve::{Answering, text};
 
@@ -55,6 +56,7 @@ pub(crate) fn answer<B>(etcd: Etcd, request: Request<B>) -> Answering {
             "/livez" => checked(liveness(&etcd).await, &asked),
             "/readyz" => checked(readiness(&etcd, &asked).await, &asked),
             "/version" => version(),
+            "/debug/vars" => debug_vars(),
             path => match (path.strip_prefix("/livez/"), path.strip_prefix("/readyz/")) {
                 (Some(name), _) => only(liveness(&etcd).await, name, &asked),
                 (_, Some(name)) => only(readiness(&etcd, &Asked::default()).await, name, &asked),
@@ -159,10 +161,10 @@ fn health_json(health: &str, reason: &str) -> String {
     format!("{{\"health\":\"{health}\",\"reason\":\"{reason}\"}}")
 }
 
-/// Checks that this process answers from its own state.
+/// Checks that the driver answers. A read of the store would wait for the end of a long command, and a probe would kill the node.
 async fn liveness(etcd: &Etcd) -> Vec<Check> {
-    let deadline = Instant::now() + etcd.limits.request_time_max;
-    vec![("serializable_read", store_status(etcd, deadline).await.map(drop))]
+    let status = tokio::time::timeout(etcd.limits.request_time_max, etcd.store.status()).await.unwrap_or(Err(Refusal::TimedOut));
+    vec![("serializable_read", status.map(drop).map_err(|refusal| refusal.to_string()))]
 }
 
 /// Everything that must hold for this node to serve, except what is excluded.
@@ -242,12 +244,20 @@ fn version() -> Response<Body> {
     )
 }
 
+/// The part of Go's expvar page that tools read. The arguments are left out, since anybody may ask.
+fn debug_vars() -> Response<Body> {
+    let program = std::env::args_os().next().unwrap_or_default();
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let vars = serde_json::json!({ "cmdline": [program.to_string_lossy()], "file_descriptor_limit": files });
+    text(StatusCode::OK, JSON, vars.to_string())
+}
+
 async fn page(etcd: &Etcd, open: bool) -> Response<Body> {
     let deadline = Instant::now() + etcd.limits.request_time_max;
     let (node, store) = (etcd.store.status().await, store_status(etcd, deadline).await);
     match (node, store) {
         (Ok(node), Ok(store)) => {
-            let page = etcd.metrics.page(etcd.store.pulse(), etcd.identity, &node, &store, open);
+            let page = etcd.metrics.page(etcd.store.pulse(), etcd.identity(), &node, &store, open);
             text(StatusCode::OK, if open { metrics::CONTENT_TYPE } else { metrics::PLAIN_TYPE }, page)
         }
         (Err(refusal), _) => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{refusal}\n")),

@@ -13,7 +13,8 @@ use std::task::{Context, Poll};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use concur_kv::{KeyValue, LazyRange, RangeAnswer, StoredValue};
+use concur_core::Wire;
+use concur_kv::{Answer, KeyValue, LazyRange, RangeAnswer, Reply, StoredValue};
 use concur_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use concur_proto::mvccpb;
 use http::{HeaderMap, HeaderValue};
@@ -54,13 +55,9 @@ impl Large {
             framed(key_value(kv.clone()).encoded_len() + unread.map_or(0, framed))
         };
         let length = head.encoded_len() + self.range.answer.kvs.iter().enumerate().map(field).sum::<usize>() + tail.encoded_len();
-        let length = u32::try_from(length).map_err(|_| Status::resource_exhausted("the range is larger than a message of gRPC may be"))?;
-        let mut begin = vec![0];
-        begin.extend_from_slice(&length.to_be_bytes());
+        let mut begin = grpc_prefix(length)?;
         begin.extend(head.encode_to_vec());
-        let mut trailers = HeaderMap::new();
-        trailers.insert("grpc-status", HeaderValue::from_static("0"));
-        Ok(tonic::body::Body::new(Slices::new::<Protobuf>(begin, self.range, tail.encode_to_vec(), Some(trailers))))
+        Ok(tonic::body::Body::new(Slices::new::<Protobuf>(begin, self.range, tail.encode_to_vec(), Some(grpc_ok()))))
     }
 
     /// As the gateway's JSON: `head` and `tail` are the answer's members around the list of keys.
@@ -78,12 +75,50 @@ impl Large {
         Ok(tonic::body::Body::new(Slices::new::<Json>(begin.into(), self.range, end.into(), None)))
     }
 
+    /// As the native API's `ReadReply`, with its frame and the trailers. `stamp` is the encoding of the other fields.
+    pub(crate) fn native(range: LazyRange, stamp: &[u8]) -> Result<tonic::body::Body, Status> {
+        const ANSWER: u8 = 1 << 3 | 2;
+        let RangeAnswer { revision, ref kvs, more, count } = range.answer;
+        // The keys replace the empty list, which is one byte before the last two fields.
+        let empty = Reply::Read(Answer::Range(RangeAnswer { revision, kvs: Vec::new(), more, count })).to_bytes();
+        let tail = (more, count).to_bytes();
+        let mut head = empty[..empty.len() - tail.len() - 1].to_vec();
+        (kvs.len() as u64).put(&mut head);
+        let (mut stored, mut scratch) = (range.stored.iter().peekable(), Vec::new());
+        let kv_bytes = |(at, kv): (usize, &KeyValue)| {
+            let value_bytes = stored.next_if(|(place, _)| *place == at).map_or(kv.value.len(), |(_, value)| value.bytes());
+            scratch.clear();
+            Native::key_and_length(kv, value_bytes, &mut scratch);
+            Native::after(kv, &mut scratch);
+            scratch.len() + value_bytes
+        };
+        let answer_bytes = head.len() + kvs.iter().enumerate().map(kv_bytes).sum::<usize>() + tail.len();
+        let mut begin = grpc_prefix(1 + encoded_len_varint(answer_bytes as u64) + answer_bytes + stamp.len())?;
+        begin.push(ANSWER);
+        encode_varint(answer_bytes as u64, &mut begin);
+        begin.extend(head);
+        Ok(tonic::body::Body::new(Slices::new::<Native>(begin, range, [&tail[..], stamp].concat(), Some(grpc_ok()))))
+    }
+
     /// The fields before the keys, and those after them.
     fn ends(&self) -> (RangeResponse, RangeResponse) {
         let head = RangeResponse { header: self.header, ..RangeResponse::default() };
         let count = i64::try_from(self.range.answer.count).unwrap_or(i64::MAX);
         (head, RangeResponse { more: self.range.answer.more, count, ..RangeResponse::default() })
     }
+}
+
+/// The start of a gRPC message of this length.
+fn grpc_prefix(length: usize) -> Result<Vec<u8>, Status> {
+    let length =
+        u32::try_from(length).map_err(|_| Status::out_of_range("concur: the range is larger than a gRPC message may be (4 GiB)"))?;
+    Ok([&[0][..], &length.to_be_bytes()].concat())
+}
+
+fn grpc_ok() -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", HeaderValue::from_static("0"));
+    trailers
 }
 
 /// How keys and values are written.
@@ -119,6 +154,31 @@ impl Form for Protobuf {
 
     fn after(kv: &KeyValue, out: &mut Vec<u8>) {
         out.extend(mvccpb::KeyValue { lease: kv.lease.0, ..mvccpb::KeyValue::default() }.encode_to_vec());
+    }
+}
+
+/// The store's own encoding.
+struct Native;
+
+impl Native {
+    fn key_and_length(kv: &KeyValue, value_bytes: usize, out: &mut Vec<u8>) {
+        kv.key.put(out);
+        (value_bytes as u64).put(out);
+    }
+}
+
+impl Form for Native {
+    fn before(kv: &KeyValue, _: bool, out: &mut Vec<u8>) {
+        Self::key_and_length(kv, kv.value.len(), out);
+    }
+
+    fn value(part: &[u8], out: &mut Vec<u8>) {
+        out.extend_from_slice(part);
+    }
+
+    fn after(kv: &KeyValue, out: &mut Vec<u8>) {
+        (kv.create_revision, kv.mod_revision).put(out);
+        (kv.version, kv.lease).put(out);
     }
 }
 

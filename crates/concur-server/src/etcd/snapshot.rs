@@ -3,8 +3,8 @@
 //! A thread of its own makes it from the engine's state, so the node keeps serving and only a part or two are in memory. The snapshot holds
 //! every write that was acknowledged before the request. Without a quorum it holds everything that this member has applied, as etcd's does.
 
-use super::{Etcd, kv_error, reads_all, refused};
-use crate::etcd::file::{Export, ExportError, Origin, STORAGE_VERSION};
+use super::{ETCD_VERSION, Etcd, kv_error, reads_all, refused};
+use crate::etcd::file::{Export, ExportError, Origin};
 use crate::handle::Level;
 use crate::parts::{self, Failed};
 use concur_bolt::BoltError;
@@ -39,9 +39,9 @@ impl Etcd {
         let status = self.store.status().await.map_err(refused)?;
         let now_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let origin = Origin {
+            index: status.applied_index(),
             members: status.members,
             term: status.term,
-            index: status.executed,
             now_ms: u64::try_from(now_ms).unwrap_or(u64::MAX),
         };
         let left = Arc::new(AtomicU64::new(0));
@@ -50,7 +50,7 @@ impl Etcd {
             let before = left.load(Atomically::Relaxed);
             let remaining_bytes = before.saturating_sub(blob.len() as u64);
             left.store(remaining_bytes, Atomically::Relaxed);
-            pb::SnapshotResponse { header: None, remaining_bytes, blob, version: STORAGE_VERSION.into() }
+            pb::SnapshotResponse { header: None, remaining_bytes, blob, version: ETCD_VERSION.into() }
         };
         Ok(Response::new(parts::stream(permit, part, move |out| {
             let view = kept.view().map_err(|error| Failed::Because(error.to_string()))?;

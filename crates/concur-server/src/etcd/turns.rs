@@ -276,7 +276,7 @@ pub(super) fn changes(response: Result<Response, Ended>) -> Result<(Revision, Ve
         Kind::Changes { changes, .. } => Ok((revision, changes)),
         Kind::Compacted(_) => Err(errors::COMPACTED.into()),
         Kind::NotCreated(why) => Err(Status::unknown(errors::not_watched(&why))),
-        Kind::Cancelled => Err(Status::unknown("")),
+        Kind::Cancelled | Kind::Aborted(_) => Err(Status::unknown("")),
     }
 }
 

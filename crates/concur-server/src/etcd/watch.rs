@@ -24,7 +24,7 @@ use super::{Etcd, Identity, check_version, errors, key_value, refused, wants_lea
 use crate::auth::Credentials;
 use crate::metrics::{Call, Ending};
 use crate::serve::Answering;
-use crate::watch::{self, Ask, Change, Create, Inlet, Kind, StreamId, WatchRequest, queue};
+use crate::watch::{self, Ask, Backlog, Change, Create, Inlet, Kind, StreamId, WatchRequest, queue};
 
 /// Responses queued for one stream.
 const RESPONSES_MAX: usize = 256;
@@ -36,7 +36,7 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 pub(crate) fn serve_watch(etcd: Etcd, request: HttpRequest<Body>) -> Answering {
     let bytes_max = etcd.message_bytes_max();
     Box::pin(async move {
-        let mut grpc = Grpc::new(WatchCodec(etcd.identity)).apply_max_message_size_config(Some(bytes_max), None);
+        let mut grpc = Grpc::new(WatchCodec(etcd.identity())).apply_max_message_size_config(Some(bytes_max), None);
         grpc = grpc.apply_compression_config(accepts_gzip(), EnabledCompressionEncodings::default());
         Ok(grpc.streaming(WatchService(etcd), request).await)
     })
@@ -70,12 +70,16 @@ impl Etcd {
         let open = WatchRequest { stream, ask: Ask::Open { outlet, needs_leader } };
         self.store.watch(open).await.map_err(refused)?;
         let shown = Credentials::of(request.metadata(), request.extensions());
-        tokio::spawn(self.clone().read_asks(stream, shown, request.into_inner()));
+        tokio::spawn(self.clone().read_asks(stream, shown, request.into_inner(), inlet.backlog()));
         Ok(Response::new(Told(inlet)))
     }
 
-    async fn read_asks(self, stream: StreamId, shown: Credentials, mut asks: Streaming<PbRequest>) {
+    async fn read_asks(self, stream: StreamId, shown: Credentials, mut asks: Streaming<PbRequest>, mut backlog: Backlog) {
         loop {
+            // Flow control holds the client back until it has read its answers.
+            if backlog.wait_for(|is_long| !is_long).await.is_err() {
+                return;
+            }
             let request = match asks.message().await {
                 Ok(Some(request)) => request,
                 Ok(None) => return,
@@ -144,6 +148,7 @@ fn head(identity: Identity, response: &watch::Response) -> WatchResponse {
         Kind::Created => WatchResponse { created: true, ..head },
         Kind::NotCreated(why) => WatchResponse { created: true, canceled: true, cancel_reason: errors::not_watched(why), ..head },
         Kind::Cancelled => WatchResponse { canceled: true, ..head },
+        Kind::Aborted(why) => WatchResponse { canceled: true, cancel_reason: format!("concur: {why}"), ..head },
         Kind::Compacted(oldest) => WatchResponse { canceled: true, compact_revision: oldest.0, ..head },
         Kind::Changes { more, .. } => WatchResponse { fragment: *more, ..head },
     }

@@ -6,7 +6,7 @@
 use crate::node::error::io;
 use crate::node::{NodeError, NodeOptions};
 use crate::serve::{Answering, Dispatch, Divert, Listener, ServeLimits, Socket, SocketFile, Traffic, serve_with};
-use concur_tls::{ServerTls, TlsError, host_port, is_tls};
+use concur_tls::{ServerTls, TlsError, host_port, is_tls, unix_path};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use rustix::net::{AddressFamily, SocketType, sockopt};
@@ -31,9 +31,6 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Open files that clients' connections leave to the log, the engine, the other members and diagnostics.
 const FILES_RESERVED: u64 = 512;
 
-/// What the address of a Unix socket begins with.
-const UNIX: &str = "unix:";
-
 /// Bound sockets, not yet served.
 #[derive(Debug, Default)]
 pub struct Listeners {
@@ -57,7 +54,7 @@ impl Listeners {
                 (true, Some(tls)) => Some(tls.clone()),
                 (true, None) => return Err(TlsError::NoCertificate { address: address.to_owned(), whom: "it", prefix: "" }.into()),
             };
-            let bound = match host_port(address).strip_prefix(UNIX) {
+            let bound = match unix_path(address) {
                 Some(path) => bind_unix(Path::new(path)),
                 None => bind_port(host_port(address)).map(Bound::Tcp),
             };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Known;
+use crate::Identity;
 
 /// State that every request may read without asking the node. The driver keeps it current.
 #[derive(Debug, Default)]
@@ -13,6 +14,8 @@ pub struct Pulse {
     leader: AtomicU64,
     term: AtomicU64,
     leader_changes: AtomicU64,
+    cluster_id: AtomicU64,
+    member_id: AtomicU64,
     stopping: AtomicBool,
     removed: AtomicBool,
     /// Whether clients wait, as the node has just started.
@@ -48,6 +51,18 @@ impl Pulse {
     /// Its term.
     pub fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
+    }
+
+    /// The ids that clients see, once the driver has set them.
+    #[cfg(feature = "serve")]
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        let identity = Identity { cluster: self.cluster_id.load(Ordering::Relaxed), member: self.member_id.load(Ordering::Relaxed) };
+        (identity.member != 0).then_some(identity)
+    }
+
+    pub(crate) fn set_identity(&self, identity: Identity) {
+        self.cluster_id.store(identity.cluster, Ordering::Relaxed);
+        self.member_id.store(identity.member, Ordering::Relaxed);
     }
 
     /// How often another leader was seen.

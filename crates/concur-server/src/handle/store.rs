@@ -17,12 +17,15 @@ use concur_peers::Change;
 use tokio::sync::mpsc;
 
 use super::{
-    Answer, Consistency, DefragmentError, GroupStatus, Handle, Kept, MemberStatus, Pulse, Refused, TOKEN_TTL, TokenAnswer, Tokened,
+    Answer, Consistency, DefragmentError, GroupStatus, Handle, Kept, Level, MemberStatus, Pulse, Refused, TOKEN_TTL, TokenAnswer, Tokened,
 };
 use crate::watch::WatchRequest;
 
 /// Requests of watches that may wait.
 const WATCH_REQUESTS_MAX: usize = 16 << 10;
+/// How long a defragmentation waits for a compaction, and how often it checks.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(60);
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a request failed, or why its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -105,9 +108,9 @@ pub struct Status {
     pub leader: u64,
     /// Its term.
     pub term: u64,
-    /// How many commands or batches are decided; etcd's raft index.
+    /// How many commands or batches of this epoch are decided.
     pub decided: u64,
-    /// How many are applied; etcd's applied index.
+    /// How many are applied.
     pub executed: u64,
     /// Proposals that wait for their decision.
     pub pending: u64,
@@ -125,6 +128,15 @@ pub struct Status {
     pub errors: Vec<String>,
     /// The group's feature level.
     pub level: u32,
+}
+
+impl Status {
+    /// etcd's raft index, which never falls and is the same on all members.
+    #[cfg(feature = "serve")]
+    pub(crate) fn applied_index(&self) -> u64 {
+        const INDEXES_PER_EPOCH: u64 = 1_000_000_000_000;
+        self.epoch.0.saturating_mul(INDEXES_PER_EPOCH).saturating_add(self.executed)
+    }
 }
 
 impl From<GroupStatus> for Status {
@@ -222,13 +234,28 @@ impl StoreHandle {
         self.answer(self.group.change_by(change, deadline).await)
     }
 
-    /// Has the storage engine give unused space back to the file system.
+    /// Has the storage engine give unused space back to the file system, including what the latest compaction frees.
     pub async fn defragment(&self) -> Result<(), Refusal> {
+        self.await_compaction().await;
         self.group.defragment().await.map_err(|error| match error {
             DefragmentError::Busy => Refusal::Busy,
             DefragmentError::NoSpace => Refusal::NoSpace,
             DefragmentError::Stopped => Refusal::Stopped,
         })
+    }
+
+    /// Waits until the compacted versions are removed. That takes commands, so it gives up without a leader.
+    async fn await_compaction(&self) {
+        let (until, mut level) = (Instant::now() + COMPACTION_WAIT_MAX, Level::Strong);
+        while self.pulse.leader() != 0 && Instant::now() < until {
+            // The first read is linearizable: another member may have acknowledged the compaction.
+            let deadline = Instant::now() + Duration::from_secs(2);
+            if self.read(level, Footprint::Everything, deadline, Kv::is_compacting).await == Ok(false) {
+                return;
+            }
+            level = Level::Eventual;
+            tokio::time::sleep(COMPACTION_POLL_INTERVAL).await;
+        }
     }
 
     /// The state in the engine. It includes every write acknowledged so far, if the other members answer before the deadline.
@@ -260,19 +287,9 @@ impl StoreHandle {
     }
 }
 
-/// Whether a command may make the store larger. On a full disk deleting and compacting go on, from the reserve.
+/// Whether a command may make the store larger. On a full disk the others go on, from the reserve.
 pub(crate) fn takes_space(command: &Bytes) -> bool {
-    let shrinks = |command: Command| {
-        matches!(
-            command.apart().1,
-            Command::DeleteRange(_)
-                | Command::Compact { .. }
-                | Command::LeaseRevoke { .. }
-                | Command::AlarmArm { .. }
-                | Command::AlarmDisarm { .. }
-        )
-    };
-    !Command::from_bytes(command).is_ok_and(shrinks)
+    Command::from_bytes(command).map_or(true, |command| command.may_grow_store())
 }
 
 /// Bytes counted as in flight until this is dropped.

@@ -6,7 +6,8 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use concur_kv::{Asker, KvError};
+use concur_core::Wire;
+use concur_kv::{Asker, Command, KvError};
 use tonic::{Request, Status};
 
 use super::Native;
@@ -50,10 +51,27 @@ impl Native {
         judged(store, asker, who, self.guard_deadline()).await
     }
 
+    /// Checks a call that can affect the whole node: it needs the `root` of etcd's namespace if auth is on there, or else the namespace's own.
+    pub(super) async fn permit_administration(&self, namespace: &str, shown: &Credentials) -> Result<(), Status> {
+        match &self.shared.etcd_namespace {
+            Some(etcd) if self.guarded(etcd).await.is_some() => self.permit(etcd, shown, Who::Root).await,
+            _ => self.permit(namespace, shown, Who::Root).await,
+        }
+    }
+
+    pub(super) fn is_protected(&self, namespace: &str) -> bool {
+        self.shared.stores.get(namespace).is_some_and(|store| store.pulse().auth().is_enabled())
+    }
+
     /// Attaches the caller's account to a client's command.
     pub(super) async fn command(&self, namespace: &str, shown: &Credentials, command: Bytes) -> Result<Bytes, Status> {
         if !self.shared.stores.contains_key(namespace) {
             return Ok(command);
+        }
+        let is_open = self.shared.etcd_namespace.as_ref().is_some_and(|etcd| etcd != namespace && self.is_protected(etcd))
+            && !self.is_protected(namespace);
+        if is_open && matches!(Command::from_bytes(&command), Ok(Command::Auth(_) | Command::SetQuota { .. })) {
+            self.permit_administration(namespace, shown).await?;
         }
         concur_kv::command_as(&self.asker(namespace, shown).await?, &command).ok_or_else(claims_an_account)
     }

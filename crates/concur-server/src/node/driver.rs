@@ -19,6 +19,7 @@ mod expiry;
 mod group;
 mod host;
 mod kv;
+mod numbers;
 mod perform;
 mod proxy;
 mod reach;
@@ -40,7 +41,7 @@ use super::error::NodeError;
 use concur_core::StateMachine;
 use concur_replica::Event;
 use exchange::Report;
-use group::Wanted;
+
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll};
@@ -122,6 +123,10 @@ impl<M: StateMachine> Driver<M> {
                 break;
             }
             self.perform().await?;
+            // Peers and clients are polled between the steps of a long command.
+            if self.groups.iter().any(|group| group.local.replica.is_applying()) {
+                break;
+            }
         }
         self.pass_on_wanted();
         let now = Instant::now();
@@ -159,10 +164,12 @@ impl<M: StateMachine> Driver<M> {
 
     /// Passes the groups' requests to the engine on, after the changes that they must find there.
     fn pass_on_wanted(&mut self) {
-        if self.groups.iter().flat_map(|group| &group.local.wanted).any(|wanted| matches!(wanted, Wanted::Kept(..) | Wanted::View(_))) {
-            self.store_owed(None);
+        let is_ready = |group: &Group<M>| !group.local.wanted.is_empty() && !group.local.replica.is_applying();
+        if !self.groups.iter().any(is_ready) {
+            return;
         }
-        for Group { local, .. } in &mut self.groups {
+        self.store_owed(None);
+        for Group { local, .. } in self.groups.iter_mut().filter(|group| is_ready(group)) {
             local.wanted.drain(..).for_each(|wanted| self.host.report(Report::Wanted(local.id, wanted)));
         }
     }

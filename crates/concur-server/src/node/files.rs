@@ -19,6 +19,20 @@ pub(crate) fn check_state(dir: &DataDir, log_shortened: bool) -> Result<(), Node
     Err(refused(&dir.state_file(), why))
 }
 
+/// The subdirectory in which a restore builds a data directory.
+pub(crate) const RESTORING: &str = ".restoring";
+
+/// Refuses a directory whose restore has not finished: the node would start with an empty store.
+pub(super) fn check_restored(data_dir: &Path) -> Result<(), NodeError> {
+    if data_dir.join(RESTORING).exists() && !data_dir.join("identity").exists() {
+        return Err(refused(
+            data_dir,
+            "a restore into it was interrupted or is still running. Run the restore again, or empty the directory",
+        ));
+    }
+    Ok(())
+}
+
 /// Refuses a directory that lost the record of its join: the node would vote as a founding member.
 pub(super) fn check_joined(dir: &mut DataDir, joined: bool) -> Result<(), NodeError> {
     if joined {

@@ -1,6 +1,10 @@
-//! Ids of clusters, members and groups, which follow from their names; and unpredictable numbers.
+//! Ids of clusters, members and groups.
+//!
+//! Links between nodes use ids that follow from names, so that a node can find its cluster before it has any data. Clients see the ids that
+//! the configuration stores. A cluster that was founded below feature level 4 stores none, and shows those of its links.
 
 use concur_core::GroupId;
+use concur_peers::{Configuration, Member};
 
 /// The id of a namespace's group: the default one is 0.
 pub fn group_id(namespace: &str) -> GroupId {
@@ -10,6 +14,16 @@ pub fn group_id(namespace: &str) -> GroupId {
 /// The id of a member: it follows from its name.
 pub(crate) fn member_id(cluster: u64, name: &str) -> u64 {
     hash([format!("{cluster:016x}").as_str(), name].into_iter())
+}
+
+/// The cluster id that clients see.
+pub(crate) fn shown_cluster_id(link_cluster: u64, configuration: &Configuration) -> u64 {
+    if configuration.cluster_id == 0 { link_cluster } else { configuration.cluster_id }
+}
+
+/// The member id that clients see.
+pub(crate) fn shown_member_id(shown_cluster: u64, member: &Member) -> u64 {
+    if member.uid == 0 { member_id(shown_cluster, &member.name) } else { member.uid }
 }
 
 /// The id of a cluster that begins from a state which is described by a number.

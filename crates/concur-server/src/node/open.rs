@@ -2,7 +2,7 @@
 
 use super::driver::{Behind, Clock, Group, SharedBehind, Spread, StoreTasks, StoreTasksOptions, spread, whole};
 use super::error::io;
-use super::ids::member_id;
+use super::ids::{member_id, shown_cluster_id, shown_member_id};
 use super::peers::Me;
 use super::{GroupOptions, Node, NodeError, NodeOptions, Wires, engine, files, refuse_etcd};
 use crate::Identity;
@@ -14,7 +14,7 @@ use crate::random::{random, random_run};
 use crate::watch::{Counts, Hub, HubLimits};
 use concur_core::{Ordering, Rng, StateMachine};
 use concur_kv::Kv;
-use concur_peers::{DiskStart, FEATURE_LEVEL};
+use concur_peers::{Configuration, DiskStart, FEATURE_LEVEL, IDENTITY_LEVEL};
 use concur_replica::{Output, Recovered, Replica, Settings};
 use concur_store::dir::{DataDir, Owner};
 use concur_store::engine::EngineImage;
@@ -36,6 +36,7 @@ impl<M: StateMachine> Node<M> {
     /// Opens everything but the replicas, and returns what each of them starts with.
     fn open_directory(options: NodeOptions, wires: Wires) -> Result<(Self, Vec<Unstarted<M>>), NodeError> {
         refuse_etcd(&options.data_dir)?;
+        files::check_restored(&options.data_dir)?;
         let clock = Clock::start();
         let last_alive_ms = files::last_alive_ms(&options.data_dir).unwrap_or_else(|| clock.wall_ms());
         let place = options.place()?;
@@ -59,6 +60,9 @@ impl<M: StateMachine> Node<M> {
         let disk = if options.log_dsync { disk.with_dsync().map_err(super::error::io("cannot open the log"))? } else { disk };
         let (log, mut recovered) = Log::open(disk, log_options)?;
         dir.note_log()?;
+        if let Some(path) = dir.exposed_file() {
+            tracing::warn!(file = %path.display(), "other users can read the data: run `chmod -R go-rwx {}`", dir.root().display());
+        }
         if let Some(torn) = &recovered.torn {
             tracing::warn!(
                 segment = torn.segment,
@@ -76,13 +80,10 @@ impl<M: StateMachine> Node<M> {
         let peer = options.members[usize::from(options.me.0)].peer.clone();
         let name = &options.members[usize::from(options.me.0)].name;
         let started_as = if *name == place.name { String::new() } else { name.clone() };
-        let identity = Identity { cluster: place.cluster, member: node };
-        let state_file = dir.state_file();
-        let basics =
-            Arc::new(Basics { options: options.clone(), clock, identity, last_alive_ms, state_file, started_as: started_as.clone() });
         let (cluster, name, level) = (place.cluster, place.name.clone(), FEATURE_LEVEL);
         let me = Me { cluster, token, name, node, start, client_urls, peer, level, started_as };
         let (mut opening, mut images, mut moved) = (Vec::new(), BTreeMap::new(), false);
+        let mut stored_cluster_id = None;
         for mut membership in options.memberships(&place)? {
             if place.joined.is_none() {
                 // A group founded by a release without feature levels keeps its level until its members raise it.
@@ -95,8 +96,10 @@ impl<M: StateMachine> Node<M> {
             let known = concur_replica::configuration_of(&image).map_err(corrupt)?;
             if let Some(known) = &known {
                 membership.configuration.level = known.level;
+                membership.configuration.cluster_id = known.cluster_id;
+                stored_cluster_id.get_or_insert(known.cluster_id);
             }
-            let founded_otherwise = |known: &concur_peers::Configuration| {
+            let founded_otherwise = |known: &Configuration| {
                 let strategy = &membership.configuration.strategy;
                 options.described_once && known.strategy == *strategy && !known.is_founding(&membership.configuration)
             };
@@ -121,6 +124,14 @@ impl<M: StateMachine> Node<M> {
         if place.joined.is_none() {
             files::check_system(&mut dir, &options, moved)?;
         }
+        // A new namespace belongs to the cluster that the node has stored, whatever the description says by now.
+        let new_cluster_id = stored_cluster_id.unwrap_or_else(|| options.with_addresses(place.cluster));
+        for (membership, ..) in opening.iter_mut().filter(|(_, recovered, _)| recovered.image.is_empty() && place.joined.is_none()) {
+            membership.configuration.cluster_id = if membership.configuration.level >= IDENTITY_LEVEL { new_cluster_id } else { 0 };
+        }
+        let primary = opening.iter().map(|(membership, ..)| membership).min_by_key(|membership| membership.group.id != options.etcd_group);
+        let identity = primary.map_or(Identity { cluster, member: node }, |membership| shown_identity(&me, &membership.configuration));
+        let basics = Arc::new(Basics { options: options.clone(), clock, me: me.clone(), last_alive_ms, state_file: dir.state_file() });
         let (mut unstarted, mut handles) = (Vec::new(), BTreeMap::new());
         for (membership, recovered, stored) in opening {
             let settings = options.settings(&membership, &me, place.joined.is_some());
@@ -133,6 +144,7 @@ impl<M: StateMachine> Node<M> {
         let node = Self {
             options,
             me,
+            identity,
             dir,
             log,
             behind: SharedBehind::new(behind),
@@ -178,11 +190,13 @@ impl Node<Kv> {
             let (store, pulse, watches) = StoreHandle::new(node.handles[&group.name].clone(), node.options.store_limits());
             let counts = Arc::<Counts>::default();
             #[cfg(feature = "serve")]
-            node.synced.push(fronts.add(&node.options, group, basics.identity, &store, counts.clone()));
+            node.synced.push(fronts.add(&node.options, group, node.identity, &store, counts.clone()));
             node.stores.insert(group.name.clone(), store);
             starts.push(move || {
                 let mut group = unstarted.start(&make)?;
                 group.local.replica.load_with(super::loader::on_thread);
+                pulse.set_leader(0, group.local.replica.term());
+                pulse.set_identity(group.local.identity());
                 group.tasks = Some(Box::new(store_tasks(quota_bytes, &basics, group.local.replica.machine(), pulse, watches, counts)));
                 Ok(group)
             });
@@ -198,11 +212,9 @@ impl Node<Kv> {
 struct Basics {
     options: NodeOptions,
     clock: Clock,
-    identity: Identity,
+    me: Me,
     last_alive_ms: u64,
     state_file: PathBuf,
-    /// The name this node was started with, if the member list has another name for it.
-    started_as: String,
 }
 
 /// What one group starts with. Unlike its replica, this can go to another thread.
@@ -232,18 +244,18 @@ impl<M: StateMachine> Unstarted<M> {
             // Store the membership from the start: recovery from this node alone needs it.
             out.bulk.get_or_insert_with(|| whole(&replica));
         }
-        let mut group = Group::new(&group, basics.identity.cluster, options.dynamic, replica, out, asks);
+        let mut group = Group::new(&group, basics.me.cluster, options.dynamic, replica, out, asks);
         group.recovered_bytes = recovered_bytes;
         // The configuration need not say where clients reach this node; it knows.
-        let client_urls = urls(&options.members[usize::from(options.me.0)].client);
-        if !client_urls.is_empty() {
-            group.local.client_urls.insert(basics.identity.member, client_urls);
-        }
-        if !basics.started_as.is_empty() {
-            group.local.names.insert(basics.identity.member, basics.started_as.clone());
-        }
+        group.local.attributes.insert(basics.me.node, basics.me.attributes());
         Ok(group)
     }
+}
+
+fn shown_identity(me: &Me, configuration: &Configuration) -> Identity {
+    let cluster = shown_cluster_id(me.cluster, configuration);
+    let member = configuration.named(&me.name).map_or_else(|| member_id(cluster, &me.name), |member| shown_member_id(cluster, member));
+    Identity { cluster, member }
 }
 
 fn store_tasks(quota_bytes: u64, basics: &Basics, kv: &Kv, pulse: Arc<Pulse>, watches: WatchRequests, counts: Arc<Counts>) -> StoreTasks {

@@ -146,11 +146,23 @@ impl NodeOptions {
         self.groups.iter().filter(|group| !is_here(&group.name)).map(|group| (group.name.clone(), voters(group))).collect()
     }
 
-    /// The cluster's id: equal for equal tokens and member names.
+    /// The id of a cluster that these members found: equal for equal tokens, member names and peer addresses.
     pub fn cluster_id(&self) -> u64 {
+        self.with_addresses(self.link_cluster_id())
+    }
+
+    /// The cluster's id on links: equal for equal tokens and member names.
+    pub(crate) fn link_cluster_id(&self) -> u64 {
         let mut names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
         hash(std::iter::once(self.cluster_token.as_str()).chain(names))
+    }
+
+    /// Mixes the members' peer addresses into an id.
+    pub(crate) fn with_addresses(&self, id: u64) -> u64 {
+        let mut peers: Vec<&str> = self.members.iter().map(|member| member.peer.as_str()).filter(|peer| !peer.is_empty()).collect();
+        peers.sort_unstable();
+        if peers.is_empty() { id } else { hash(std::iter::once(format!("{id:016x}").as_str()).chain(peers)) }
     }
 
     /// A founding member's id.
@@ -181,7 +193,7 @@ impl NodeOptions {
             return Ok(Place { cluster: identity.cluster, name: own.name.clone(), joined: None });
         }
         if !self.joins {
-            return Ok(Place { cluster: self.cluster_id(), name: own.name.clone(), joined: None });
+            return Ok(Place { cluster: self.link_cluster_id(), name: own.name.clone(), joined: None });
         }
         let joined = self.ask_to_join()?;
         Ok(Place { cluster: joined.cluster, name: joined.name.clone(), joined: Some(joined) })
@@ -236,7 +248,8 @@ impl NodeOptions {
         };
         let member = |id: ReplicaId| {
             let NodeMember { name, region, peer, client } = self.members[usize::from(id.0)].clone();
-            concur_peers::Member { id, name, role: Role::Voter, weight: weight(id), incarnation: 0, peer, client, region }
+
+            concur_peers::Member { id, name, role: Role::Voter, weight: weight(id), incarnation: 0, peer, client, region, uid: 0 }
         };
         let mut founding = Configuration::genesis(group.strategy.traits.name, voters.iter().map(member).collect());
         // Numbers of members that vote elsewhere stay free for them.
@@ -268,7 +281,7 @@ impl NodeOptions {
             heartbeat: self.heartbeat,
             election: self.election,
             window_max: WINDOW_MAX,
-            message_bytes_max: (2 * self.request_bytes_max).max(4 << 20),
+            message_bytes_max: (2 * self.request_bytes_max).clamp(4 << 20, MESSAGE_BYTES_MAX),
             retained_bytes_max: self.retained_bytes_max,
         };
         Settings {
@@ -311,6 +324,8 @@ pub(crate) struct Membership {
 
 /// Undecided proposals of one proposer, its peers' forwarded ones included.
 const WINDOW_MAX: usize = 1024;
+/// Leaves room for a request of 32 MiB, and keeps two batches within the largest frame.
+const MESSAGE_BYTES_MAX: usize = 48 << 20;
 /// The size of a chunk of a snapshot. A busy member sends about one for each sync of its log.
 const TRANSFER_BYTES: usize = 1 << 20;
 /// Fewer changes wait for the next tick: no acknowledgement or reply should wait while they are collected.

@@ -20,11 +20,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-pub(crate) use known::{FromPeer, Listed, Me, Met, Peer, Told};
+pub(crate) use known::{Attributes, FromPeer, Listed, Me, Met, Peer, Told};
 use known::{INBOX_MAX, Standing, lock};
 pub use local::Local;
 #[cfg(feature = "serve")]
-pub(crate) use streams::{Memory, connect};
+pub(crate) use streams::connect;
 
 /// How often peers are told how far the log is durable, at most.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -80,6 +80,11 @@ impl Peers {
         standing.old_copy.as_ref().or_else(|| standing.refused.values().next()).cloned()
     }
 
+    /// Whether a peer has said that this node was removed from all its groups.
+    pub(crate) fn is_removed(&self) -> bool {
+        lock(&self.standing).removed
+    }
+
     /// Tells the peers how far the log is durable, unless they were told a moment ago.
     pub(crate) fn tell(&mut self, log_durable: u64) {
         let (told, at) = self.told;
@@ -87,6 +92,10 @@ impl Peers {
             self.told = (log_durable, Some(Instant::now()));
             self.links.tell(log_durable);
         }
+    }
+
+    pub(crate) fn me(&self) -> &Me {
+        &self.me
     }
 
     /// The cluster that this node belongs to.

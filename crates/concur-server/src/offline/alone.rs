@@ -44,6 +44,17 @@ pub struct Forced {
 /// Makes the node whose directory this is the only member of each of its groups. It contacts no other member. `strategies` finds the
 /// protocols that its groups may use.
 pub fn go_on_alone(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>) -> Result<Vec<Forced>, OfflineError> {
+    let all = force(data_dir, strategies, false)?;
+    if all.is_empty() { Err(OfflineError::Nothing { path: data_dir.to_owned() }) } else { Ok(all) }
+}
+
+/// Like [`go_on_alone`], before a start with etcd's `--force-new-cluster`. That flag may stay for many starts, so this leaves a directory
+/// without data as it is, and a group that has no other member.
+pub fn force_new_cluster(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>) -> Result<Vec<Forced>, OfflineError> {
+    if DataDir::identity_of(data_dir)?.is_none() { Ok(Vec::new()) } else { force(data_dir, strategies, true) }
+}
+
+fn force(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>, skips_lone_voter: bool) -> Result<Vec<Forced>, OfflineError> {
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
     last_alive_ms.map_or(Ok(()), |wall_ms| note_last_alive(&dir, wall_ms))?;
@@ -63,8 +74,13 @@ pub fn go_on_alone(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>) ->
         let kept_revision = revision(&image).map_err(corrupt)?;
         let records = recovered.groups.remove(&group).unwrap_or_default();
         let survivor = Survivor { identity: dir.identity(), joins, group, strategies };
-        let image = survivor.execute(image, records).map_err(corrupt)?;
-        let (after, changed) = stand_elsewhere(&image, |found| survivor.alone(found)).map_err(corrupt)?;
+        let (image, term) = survivor.execute(image, records).map_err(corrupt)?;
+        let is_lone_voter =
+            |found: Configuration| matches!(&found.members[..], [only] if only.name == dir.identity().name && only.role.votes());
+        if skips_lone_voter && configuration_of(&image).map_err(corrupt)?.is_some_and(is_lone_voter) {
+            continue;
+        }
+        let (after, changed) = stand_elsewhere(&image, |found| survivor.alone(found, term)).map_err(corrupt)?;
         if after.members.is_empty() {
             return Err(corrupt(Corrupt::new(format!("{} is not among its members", dir.identity().name))).into());
         }
@@ -72,7 +88,7 @@ pub fn go_on_alone(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>) ->
         install(&mut engine, group, image, changed)?;
         all.push(Forced { group, before, after, revision, kept_revision });
     }
-    if all.is_empty() { Err(OfflineError::Nothing { path: data_dir.to_owned() }) } else { Ok(all) }
+    Ok(all)
 }
 
 /// Installs a snapshot in place of what the engine holds; the last of the changed entries is the mark.
@@ -110,12 +126,12 @@ struct Survivor<'a> {
 }
 
 impl Survivor<'_> {
-    /// Applies the log's records to the stored state.
-    fn execute(&self, image: Image, records: Vec<Bytes>) -> Result<Image, Corrupt> {
+    /// Applies the log's records to the stored state. Returns the last term too.
+    fn execute(&self, image: Image, records: Vec<Bytes>) -> Result<(Image, u64), Corrupt> {
         let configuration = configuration_of(&image)?.ok_or_else(|| Corrupt::new("the state has no membership"))?;
         let strategy = (self.strategies)(&configuration.strategy)
             .ok_or_else(|| Corrupt::new(format!("it decides by `{}`, which this program does not know", configuration.strategy)))?;
-        let Some(me) = configuration.named(&self.identity.name).map(|member| member.id) else { return Ok(image) };
+        let Some(me) = configuration.named(&self.identity.name).map(|member| member.id) else { return Ok((image, 0)) };
         let total = strategy.traits.order == Ordering::Total;
         let configuration = if total { only_vote(configuration, me) } else { configuration };
         let (ordering, _) = kind(&image)?;
@@ -126,16 +142,18 @@ impl Survivor<'_> {
         let recovered = Recovered { records, image };
         let mut replica = Replica::start(settings, recovered, kv, Time(0), wall_ms, Rng::new(1), &mut out)?;
         let mut now = Time(0);
-        while now.since(Time(0)) < LEFT_TO_IT {
+        while now.since(Time(0)) < LEFT_TO_IT || replica.is_applying() {
             replica.offer(Event::Durable(out.through));
             if let Some(bulk) = &out.bulk {
                 replica.offer(Event::Stored(bulk.mark.frontier.clone()));
             }
             out.clear();
-            now = replica.wake_at().max(now + Duration::from_millis(1));
+            if !replica.is_applying() {
+                now = replica.wake_at().max(now + Duration::from_millis(1));
+            }
             replica.step(now, wall_ms, &mut out);
         }
-        Ok(replica.snapshot().1)
+        Ok((replica.snapshot().1, replica.term()))
     }
 
     fn settings(&self, me: ReplicaId, configuration: &Configuration, strategy: Strategy, ordering: concur_kv::Ordering) -> Settings {
@@ -165,7 +183,7 @@ impl Survivor<'_> {
     }
 
     /// The configuration of this member alone, which votes with the disk that it has.
-    fn alone(&self, before: &Configuration) -> Configuration {
+    fn alone(&self, before: &Configuration, term: u64) -> Configuration {
         let mut next = before.clone();
         next.epoch = Epoch(before.epoch.0 + FORCED_EPOCHS);
         next.members.retain(|member| member.name == self.identity.name);
@@ -173,7 +191,8 @@ impl Survivor<'_> {
             (member.role, member.weight, member.incarnation) = (Role::Voter, 1, self.identity.incarnation);
         }
         // One term for each skipped epoch, so that the term that clients see never falls.
-        next.term_base = before.term_base + FORCED_EPOCHS;
+        next.term_base = before.term_base.max(term) + FORCED_EPOCHS;
+        next.record_removals(before);
         (next.counts, next.first, next.asked, next.chosen, next.history) = (None, None, next.epoch, false, next.epoch);
         next
     }

@@ -3,14 +3,14 @@
 //! Every member of the new cluster is restored from the same files. All derive the same cluster id, which no earlier cluster had, since it
 //! follows from the files' contents as well as from the members' names and the token.
 
-use super::{CACHE_BYTES, EtcdSummary, FORCED_EPOCHS, FileOptions, OfflineError, etcd, order_word, refuse_etcd};
-use crate::node::error::io;
+use super::staging::Staging;
+use super::{CACHE_BYTES, EtcdSummary, FORCED_EPOCHS, FileOptions, OfflineError, etcd, order_word, raised, refuse_etcd};
 use crate::node::ids::{member_id, stored_id};
 use crate::node::{GroupOptions, NodeError, NodeOptions, files};
 use crate::random::random;
 use bytes::Bytes;
 use concur_core::{Corrupt, Epoch, GroupId, Ordering};
-use concur_kv::image_summary;
+use concur_kv::{Revision, RevisionBump, image_summary};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{configuration_of, is_of_replica, logged_ms_of, machine_key, stand_elsewhere};
 use concur_store::dir::{DataDir, Owner};
@@ -50,6 +50,8 @@ pub struct Summary {
     pub hash: u64,
     /// The entries that are not the store's.
     head: Vec<(Bytes, Bytes)>,
+    /// Whether the revision was raised.
+    is_raised: bool,
 }
 
 /// What a file holds, of either kind.
@@ -120,10 +122,13 @@ pub fn look(path: &Path, options: FileOptions) -> Result<Held, OfflineError> {
     if etcd::is_one(&mut file).map_err(unreadable)? {
         return etcd::examine(path, file, options).map(Held::Etcd);
     }
-    if options.raise > 0 {
-        return Err(OfflineError::NotRaised { path: path.to_owned() });
+    let mut summary = examine(file).map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })?;
+    // A store that is ordered per key has no revision of its own; `restore` refuses a raise that applies to no file.
+    if options.raise > 0 && summary.order == order_word(concur_kv::Ordering::Total) {
+        summary.revision = raised(summary.revision, options.raise).ok_or_else(|| OfflineError::NotRaised { path: path.to_owned() })?;
+        (summary.hash, summary.is_raised) = (fold(summary.hash, &options.raise.to_le_bytes()), true);
     }
-    examine(file).map(Held::Concur).map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })
+    Ok(Held::Concur(summary))
 }
 
 /// Reads a whole snapshot of Concur's own and says what it holds. An error: it is not one, or not as it was written.
@@ -159,28 +164,39 @@ fn read_through(stream: impl Read) -> Result<Summary, SnapshotError> {
     let (ordering, revision) = kind.ok_or_else(|| other("it is not of a key-value store"))?;
     let (order, logged_ms) = (order_word(ordering), logged_ms_of(&head).map_err(unreadable)?);
     let (cluster, node, group) = (header.cluster, header.node, header.group);
-    Ok(Summary { cluster, node, group, configuration, order, revision: revision.0, logged_ms, entries, bytes, hash, head })
+    Ok(Summary {
+        cluster,
+        node,
+        group,
+        configuration,
+        order,
+        revision: revision.0,
+        logged_ms,
+        entries,
+        bytes,
+        hash,
+        head,
+        is_raised: false,
+    })
 }
 
 /// Makes the data directory of a founding member from snapshots, at most one for each of its namespaces; those without one begin
-/// empty. The directory appears under its name only when it is whole.
+/// empty. The directory may exist and be a mount point. It gets its identity only when it is whole.
 pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], taken: FileOptions) -> Result<Vec<Restored>, OfflineError> {
     let root = &options.data_dir;
     refuse_etcd(root)?;
-    if holds_something(root)? {
+    if !Staging::is_free(root)? {
         return Err(OfflineError::Used { path: root.clone() });
     }
     let files = examine_all(options, snapshots, taken)?;
-    let described = files.iter().fold(options.cluster_id(), |id, (_, _, held)| id.rotate_left(7) ^ held.described());
-    let cluster = stored_id(described);
-    let making = beside(root);
-    if making.exists() {
-        std::fs::remove_dir_all(&making).map_err(io(format!("cannot remove {}", making.display())))?;
+    if let Some((_, path, _)) = files.first().filter(|_| taken.raise > 0 && files.iter().all(|(group, ..)| group.order != Ordering::Total))
+    {
+        return Err(OfflineError::NotRaised { path: (*path).clone() });
     }
-    let restored = make(options, &making, cluster, &files)?;
-    std::fs::rename(&making, root).map_err(io(format!("cannot give {} its name", root.display())))?;
-    let parent = root.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|parent| parent.sync_all()).map_err(io(format!("cannot sync {}", parent.display())))?;
+    let described = files.iter().fold(options.link_cluster_id(), |id, (_, _, held)| id.rotate_left(7) ^ held.described());
+    let staging = Staging::begin(root)?;
+    let restored = make(options, staging.path(), stored_id(described), &files)?;
+    staging.finish()?;
     Ok(restored)
 }
 
@@ -227,7 +243,7 @@ fn make(options: &NodeOptions, root: &Path, cluster: u64, files: &[Examined<'_>]
     let logged_ms = files.iter().filter_map(|(_, _, held)| held.logged_ms()).max().unwrap_or(0);
     let mut restored = Vec::new();
     for group in options.groups.iter().filter(|group| group.quorums.voters.contains(options.me)) {
-        let founding = options.founding(group);
+        let founding = Configuration { cluster_id: options.with_addresses(cluster), ..options.founding(group) };
         let Some((_, path, held)) = files.iter().find(|(of, ..)| of.id == group.id) else {
             restored.push(Restored { namespace: group.name.clone(), from: None, after: founding });
             continue;
@@ -240,7 +256,8 @@ fn make(options: &NodeOptions, root: &Path, cluster: u64, files: &[Examined<'_>]
                 };
                 let corrupt = |error| NodeError::Corrupt { group: group.name.clone(), error };
                 let (after, changed) = stand_elsewhere(&summary.head, next).map_err(corrupt)?;
-                install(&mut engine, group.id, path, changed)?;
+                let bump = summary.is_raised.then(|| plan_bump(path, summary.revision)).transpose()?;
+                install(&mut engine, group.id, path, bump.as_ref(), changed)?;
                 after
             }
             Held::Etcd(summary) => etcd::install(&mut engine, group.id, path, summary, founding, logged_ms)?,
@@ -253,12 +270,34 @@ fn make(options: &NodeOptions, root: &Path, cluster: u64, files: &[Examined<'_>]
     Ok(restored)
 }
 
-fn install(engine: &mut RedbEngine, group: GroupId, path: &Path, changed: Vec<(Bytes, Bytes)>) -> Result<(), OfflineError> {
+/// The first pass over a snapshot whose revision is raised.
+fn plan_bump(path: &Path, revision: i64) -> Result<RevisionBump, OfflineError> {
+    let failed = |error| OfflineError::Snapshot { path: path.to_owned(), error };
+    let mut bump = RevisionBump::to(Revision(revision));
+    for entry in SnapshotReader::open(path).map_err(failed)? {
+        let (key, value) = entry.map_err(failed)?;
+        machine_key(&key).map_or(Ok(()), |key| bump.observe(&key, &value)).map_err(|_| failed(other("a record cannot be read")))?;
+    }
+    Ok(bump)
+}
+
+fn install(
+    engine: &mut RedbEngine,
+    group: GroupId,
+    path: &Path,
+    bump: Option<&RevisionBump>,
+    changed: Vec<(Bytes, Bytes)>,
+) -> Result<(), OfflineError> {
     let failed = |error| OfflineError::Snapshot { path: path.to_owned(), error };
     engine.begin_install(group)?;
     let (mut part, mut bytes) = (Bulk::new(), 0);
     for entry in SnapshotReader::open(path).map_err(failed)? {
         let (key, value) = entry.map_err(failed)?;
+        let value = match (bump, machine_key(&key)) {
+            (Some(bump), Some(key)) => bump.rewrite(&key, value).map_err(|_| failed(other("a record cannot be read")))?,
+            _ => Some(value),
+        };
+        let Some(value) = value else { continue };
         bytes += key.len() + value.len();
         part.push((key, Some(value)));
         if bytes >= PART_BYTES {
@@ -270,22 +309,6 @@ fn install(engine: &mut RedbEngine, group: GroupId, path: &Path, changed: Vec<(B
     part.extend(changed.into_iter().map(|(key, value)| (key, Some(value))));
     engine.install(group, &part)?;
     Ok(engine.finish_install(group, &mark)?)
-}
-
-fn holds_something(root: &Path) -> Result<bool, NodeError> {
-    match std::fs::read_dir(root) {
-        Ok(mut entries) => Ok(entries.next().is_some()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(true),
-        Err(error) => Err(io(format!("cannot read {}", root.display()))(error)),
-    }
-}
-
-/// The temporary path at which a directory is built.
-fn beside(root: &Path) -> PathBuf {
-    let mut name = root.file_name().unwrap_or_default().to_owned();
-    name.push(".restoring");
-    root.with_file_name(name)
 }
 
 fn other(what: &'static str) -> SnapshotError {

@@ -33,6 +33,10 @@ pub(crate) trait Direct: Send + Sync + std::fmt::Debug {
     fn begin(&self, request: Request<Received>, responder: Responder) -> Option<Calling<'_>>;
 }
 
+/// The size of a keep-alive with its gRPC prefix, and what `h2` charges for buffering a small frame.
+const SMALL_FRAME_BYTES: usize = 14;
+const FRAME_OVERHEAD_BYTES: usize = 256;
+
 type Wire = Gather<Readable<Counted>>;
 
 /// Serves a connection whose preface has come. After `stop` the client gets GOAWAY and may finish what it began.
@@ -75,6 +79,8 @@ fn builder(limits: &ServeLimits) -> Builder {
         .max_frame_size(limits.frame_bytes_max)
         .max_header_list_size(limits.header_bytes_max)
         .max_send_buffer_size(limits.send_buffer_bytes_max)
+        // Enough for a window full of the smallest messages, each in a frame of its own, as clients send keep-alives.
+        .data_frame_budget(limits.connection_window_bytes as usize / SMALL_FRAME_BYTES * FRAME_OVERHEAD_BYTES)
         // With fewer, one burst of cancelled calls would cut every watch and lease of the connection.
         .max_pending_accept_reset_streams(limits.streams_max as usize);
     builder

@@ -68,6 +68,7 @@ fn told(start: i64, response: &Response) -> Told {
     let (changes, seen) = match &response.kind {
         Kind::NotCreated(why) => return Told::Ended(why.to_string()),
         Kind::Cancelled => return Told::Ended("it was cancelled".into()),
+        Kind::Aborted(why) => return Told::Ended(why.clone()),
         Kind::Compacted(oldest) => return Told::Compacted(number(oldest.0)),
         // What was written before the watch began may still come.
         Kind::Created => (&[][..], if start > 0 { current.min(start - 1) } else { current }),

@@ -18,7 +18,8 @@ pub struct HubLimits {
     pub streams_max: usize,
     /// Watchers, over all streams.
     pub watchers_max: usize,
-    /// Answers to a stream's own requests that wait for room in its queue; a stream that asks more without reading is ended.
+    /// Answers to a stream's own requests that wait for room in its queue; at a quarter of it the stream is asked to pause, and
+    /// one that goes on is ended.
     pub answers_max: usize,
     /// How many changes one slice of serving lagging watchers examines.
     pub slice_changes_max: usize,
@@ -39,7 +40,7 @@ impl Default for HubLimits {
         Self {
             streams_max: 100_000,
             watchers_max: 1_000_000,
-            answers_max: 1024,
+            answers_max: 32 << 10,
             slice_changes_max: 4096,
             step_revisions_max: 16 << 10,
             response_bytes: 1 << 20,
@@ -52,6 +53,9 @@ impl Default for HubLimits {
 
 /// The least interval between unasked notifications.
 const NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The most bytes of previous values that one revision may send to a watcher. A delete can remove more than fits into memory.
+const PREVIOUS_BYTES_MAX: usize = 256 << 20;
 
 /// A watcher's name in the hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -137,6 +141,11 @@ impl Stream {
 }
 
 impl Watcher {
+    /// The size of the previous values that these changes would carry.
+    fn previous_bytes<'r>(&self, kv: &Kv, records: impl Iterator<Item = &'r Record>) -> usize {
+        if self.prev_kv { records.map(|record| kv.previous_bytes(record)).sum() } else { 0 }
+    }
+
     fn wants(&self, record: &Record) -> bool {
         record.revision() >= self.next && !(if record.is_delete() { self.no_delete } else { self.no_put })
     }
@@ -348,6 +357,7 @@ impl Hub {
         while !open.answers.is_empty() && open.outlet.has_room() {
             open.outlet.push(open.answers.pop_front().expect("it is not empty"));
         }
+        open.outlet.set_backlog(open.answers.len() > self.limits.answers_max / 4);
         if open.progress && open.has_room() {
             let (behind, watchers, next) = (&self.behind, &self.watchers, self.revision.next());
             let in_step = |key: &WatcherKey| !behind.contains(key) && watchers.get(key).is_none_or(|watcher| watcher.next <= next);
@@ -365,19 +375,29 @@ impl Hub {
         let mut concerned: BTreeMap<WatcherKey, Vec<usize>> = BTreeMap::new();
         let mut changes = Vec::new();
         for record in history.iter().flat_map(|(_, records)| records.iter()) {
-            self.index.visit(record.key(), |key| concerned.entry(key).or_default().push(changes.len()));
-            changes.push(Forms::new(record));
+            let (place, mut is_watched) = (changes.len(), false);
+            self.index.visit(record.key(), |key| {
+                concerned.entry(key).or_default().push(place);
+                is_watched = true;
+            });
+            if is_watched {
+                changes.push(Forms::new(record));
+            }
         }
         let head = Response { revision: to, ..self.progress() };
         for (key, places) in concerned {
             let Some(watcher) = self.watchers.get_mut(&key) else { continue };
             let wanted = places.into_iter().filter(|&place| watcher.wants(changes[place].record)).collect::<Vec<_>>();
-            let chosen: Vec<_> = wanted.into_iter().map(|place| changes[place].form(kv, watcher.prev_kv)).collect();
-            if chosen.is_empty() {
-                continue;
-            }
-            let Some(open) = self.streams.get(&watcher.stream) else { continue };
-            if let Some(next) = send(open, watcher, &head, chosen, &self.limits, &self.counts) {
+            let (Some(&first), Some(open)) = (wanted.first(), self.streams.get(&watcher.stream)) else { continue };
+            let unsent = if watcher.previous_bytes(kv, wanted.iter().map(|&place| changes[place].record)) > 4 * self.limits.response_bytes {
+                // The history serves it a response at a time.
+                self.runnable.insert(key);
+                Some(changes[first].record.revision())
+            } else {
+                let chosen = wanted.into_iter().map(|place| changes[place].form(kv, watcher.prev_kv)).collect();
+                send(open, watcher, &head, chosen, &self.limits, &self.counts)
+            };
+            if let Some(next) = unsent {
                 watcher.next = next;
                 self.index.remove(&watcher.interest, key);
                 self.behind.insert(key);
@@ -433,7 +453,7 @@ impl Hub {
         };
         self.served_last = key;
         if watcher.next < kv.compacted() {
-            self.cancel_compacted(key, kv.compacted());
+            self.end_watch(key, Kind::Compacted(kv.compacted()));
             return 1;
         }
         let (mut looked, mut bytes, mut chosen) = (0, 0, Vec::new());
@@ -446,7 +466,18 @@ impl Hub {
             }
             // Large values take as long to read from the disk as many small ones.
             looked += records.iter().map(|record| 1 + record.as_ref().len() / 4096).sum::<usize>();
-            for record in records.iter().filter(|r| watcher.interest.covers(r.key()) && watcher.wants(r)) {
+            let wanted = records.iter().filter(|r| watcher.interest.covers(r.key()) && watcher.wants(r));
+            if watcher.previous_bytes(kv, wanted.clone()) > PREVIOUS_BYTES_MAX {
+                if chosen.is_empty() {
+                    let (revision, limit) = (revision.0, PREVIOUS_BYTES_MAX >> 20);
+                    let why = format!("the previous values of revision {revision} exceed {limit} MiB: watch from there without prev_kv");
+                    self.end_watch(key, Kind::Aborted(why));
+                    return looked;
+                }
+                next = revision;
+                break;
+            }
+            for record in wanted {
                 let change = Forms::new(record).form(kv, watcher.prev_kv);
                 bytes += change.size();
                 chosen.push(change);
@@ -469,14 +500,14 @@ impl Hub {
         looked
     }
 
-    fn cancel_compacted(&mut self, key: WatcherKey, compacted: Revision) {
+    fn end_watch(&mut self, key: WatcherKey, why: Kind) {
         let Some(watcher) = self.watchers.get(&key) else { return };
         let (stream, id) = (watcher.stream, watcher.id);
         if let Some(open) = self.streams.get_mut(&stream) {
             open.ids.remove(&id);
         }
         self.forget(key);
-        self.answer(stream, id, Kind::Compacted(compacted));
+        self.answer(stream, id, why);
     }
 
     /// Sends a progress notification to each watcher that asked for them and got nothing for an interval.

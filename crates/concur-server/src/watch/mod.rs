@@ -19,6 +19,8 @@ mod response;
 
 pub use events::{Events, KeyChange, Told};
 pub use hub::{Hub, HubLimits};
+#[cfg(feature = "serve")]
+pub(crate) use queue::Backlog;
 pub use queue::{Inlet, Outlet, queue};
 pub use response::{Change, Ended, Kind, NO_WATCH, NotCreated, Response};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 
 use super::{Ask, Ended, Response, StreamId, WatchRequest};
@@ -30,6 +30,8 @@ struct Shared {
     bytes: AtomicUsize,
     /// The hub found no room and wants to hear when there is.
     wanted: AtomicBool,
+    /// Whether so many answers wait in the hub that the stream should ask nothing more.
+    backlog: watch::Sender<bool>,
 }
 
 /// The stream's end: yields responses as the hub pushed them.
@@ -72,6 +74,10 @@ impl Outlet {
         let _ = self.sender.send(Ok(response));
     }
 
+    pub(super) fn set_backlog(&self, is_long: bool) {
+        self.shared.backlog.send_if_modified(|known| std::mem::replace(known, is_long) != is_long);
+    }
+
     /// Ends the stream, after what is queued.
     pub(super) fn end(&self, why: Ended) {
         let _ = self.sender.send(Err(why));
@@ -80,6 +86,17 @@ impl Outlet {
     /// Whether the stream is gone.
     pub(super) fn is_closed(&self) -> bool {
         self.sender.is_closed()
+    }
+}
+
+/// Holds true while the hub has a long backlog of answers for a stream.
+#[cfg(feature = "serve")]
+pub(crate) type Backlog = watch::Receiver<bool>;
+
+#[cfg(feature = "serve")]
+impl Inlet {
+    pub(crate) fn backlog(&self) -> Backlog {
+        self.shared.backlog.subscribe()
     }
 }
 

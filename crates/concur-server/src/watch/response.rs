@@ -76,6 +76,8 @@ pub enum Kind {
     NotCreated(NotCreated),
     /// The client cancelled it.
     Cancelled,
+    /// The node cancelled it, for this reason.
+    Aborted(String),
     /// It is over: its next changes were compacted. This is the oldest revision that is left.
     Compacted(Revision),
     /// Changes in their order; without any, that everything up to the revision was sent.

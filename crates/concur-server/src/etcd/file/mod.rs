@@ -28,7 +28,7 @@ pub(crate) use log::Effect;
 pub use log::LogError;
 pub use read::{FileError, FileOptions, Summary};
 pub(crate) use read::{Import, examine, is_one};
-pub(crate) use write::{Export, ExportError, Origin, STORAGE_VERSION};
+pub(crate) use write::{Export, ExportError, Origin};
 
 use concur_kv::Revision;
 

@@ -111,9 +111,14 @@ impl Behind {
         if bulk.whole {
             *gathered = Gathered { whole: true, ..Gathered::default() };
         }
-        for change in bulk.changes {
-            gathered.bytes += change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + 32;
-            gathered.changes.push((change.key, change.value));
+        gathered.bytes +=
+            bulk.changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + 32).sum::<usize>();
+        let changes = bulk.changes.into_iter().map(|change| (change.key, change.value));
+        if gathered.changes.is_empty() {
+            // This reuses the allocation, which is large after a mass deletion.
+            gathered.changes = changes.collect();
+        } else {
+            gathered.changes.extend(changes);
         }
         gathered.mark = bulk.mark.to_bytes();
         if gathered.bytes > 2 * GATHERED_BYTES_MAX {

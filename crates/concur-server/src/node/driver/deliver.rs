@@ -24,6 +24,9 @@ impl<M: StateMachine> Driver<M> {
                     self.groups.iter_mut().for_each(|group| group.local.offer_from(node, |id| Event::Peer(id, health)));
                 }
                 Notice::Met(node, met) => self.met(node, &met),
+                Notice::Attributes(node, attributes) => {
+                    self.groups.iter_mut().for_each(|group| drop(group.local.attributes.insert(node, (*attributes).clone())));
+                }
                 Notice::Fullness(fullness) => self.show(&fullness),
                 Notice::OldCopy => self.groups.iter_mut().for_each(|group| group.local.old_copy = true),
                 Notice::Leave => self.leave(),
@@ -51,11 +54,9 @@ impl<M: StateMachine> Driver<M> {
     fn met(&mut self, node: u64, met: &Met) {
         for Group { local, .. } in &mut self.groups {
             local.offer_from(node, |id| Event::Level(id, met.level));
-            if !met.client_urls.is_empty() {
-                local.client_urls.insert(node, met.client_urls.clone());
-            }
-            if !met.name.is_empty() {
-                local.names.insert(node, met.name.clone());
+            let own = local.replica.settings().configuration.cluster_id;
+            if own != 0 && met.cluster_id != 0 && met.cluster_id != own {
+                local.replica.confirm_configuration();
             }
         }
     }

@@ -1,7 +1,7 @@
 //! What drivers and the host tell each other. All of it may cross threads, and arrives in the order in which it was said.
 
 use super::group::{Condition, Group, Wanted};
-use crate::node::peers::{Listed, Met};
+use crate::node::peers::{Attributes, Listed, Met};
 use bytes::Bytes;
 use concur_core::{Frontier, GroupId, Health, Ordering, StateMachine, Ticket};
 use concur_peers::Configuration;
@@ -23,7 +23,8 @@ impl Hosted {
     pub(crate) fn new<M: StateMachine>(group: &Group<M>, thread: usize) -> Self {
         let settings = group.local.replica.settings();
         let (per_key, configuration) = (settings.order == Ordering::Partial, settings.configuration.clone());
-        let listed = Listed { id: group.local.id, namespace: group.local.name.clone(), per_key, configuration };
+        let is_blank = group.recovered_bytes == 0 && configuration.epoch.0 == 0;
+        let listed = Listed { id: group.local.id, namespace: group.local.name.clone(), per_key, configuration, is_blank };
         Self { listed, thread, logged_bytes: group.recovered_bytes, checkpoint_bytes: group.checkpoint_bytes }
     }
 }
@@ -75,6 +76,8 @@ pub(super) enum Notice {
     Health(u64, Health),
     /// A node said who it is.
     Met(u64, Box<Met>),
+    /// A node's name and client URLs.
+    Attributes(u64, Box<Attributes>),
     /// What the node refuses changed.
     Fullness(Fullness),
     /// A peer recognised this node's disk as an old copy.

@@ -1,10 +1,12 @@
 //! One group on this node: its replica, the requests that wait for it, and its background tasks.
 
 use super::clock::{Clock, Nodes};
+use super::numbers::Numbers;
+use crate::Identity;
 use crate::handle::token::{TOKEN_LEVEL, TokenWaiter};
 use crate::handle::{Answer, Ask, DefragmentError, GroupStatus, Kept, Look, MemberStatus, TokenRefused, Tokened};
-use crate::node::ids::member_id;
 use crate::node::options::GroupOptions;
+use crate::node::peers::Attributes;
 use bytes::Bytes;
 use concur_core::{Epoch, Footprint, Freshness, GroupId, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Configuration, Outcome};
@@ -103,50 +105,12 @@ pub(crate) struct Condition {
     pub(crate) led: bool,
     /// Its configuration does not list this node.
     pub(crate) removed: bool,
+    /// It was removed, and the remaining voters no longer need it.
+    pub(crate) released: bool,
     /// It was told to leave, and has nothing left to do.
     pub(crate) settled: bool,
     /// The epoch of what is stored, and how much of it.
     pub(crate) stored_at: (u64, u64),
-}
-
-/// The numbers of a group's members, and the nodes to which they belong.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Numbers {
-    cluster: u64,
-    nodes: BTreeMap<ReplicaId, u64>,
-    ids: BTreeMap<u64, ReplicaId>,
-}
-
-impl Numbers {
-    pub(crate) fn new(cluster: u64, configuration: &Configuration) -> Self {
-        let mut numbers = Self { cluster, ..Self::default() };
-        numbers.learn(configuration);
-        numbers
-    }
-
-    /// Takes in what a configuration says.
-    pub(crate) fn learn(&mut self, configuration: &Configuration) {
-        for member in &configuration.members {
-            let node = member_id(self.cluster, &member.name);
-            self.nodes.insert(member.id, node);
-            self.ids.insert(node, member.id);
-        }
-    }
-
-    /// The node of a number, or 0.
-    pub(crate) fn node(&self, id: ReplicaId) -> u64 {
-        self.nodes.get(&id).copied().unwrap_or(0)
-    }
-
-    /// The number of a node.
-    pub(crate) fn id(&self, node: u64) -> Option<ReplicaId> {
-        self.ids.get(&node).copied()
-    }
-
-    /// Those of the numbers whose nodes are among these.
-    fn among(&self, nodes: &Nodes) -> ReplicaSet {
-        self.nodes.iter().filter(|(_, node)| nodes.connected.contains(node)).map(|(&id, _)| id).collect()
-    }
 }
 
 /// A replica, and the requests that wait for it.
@@ -156,10 +120,8 @@ pub(crate) struct LocalReplica<M> {
     pub(crate) replica: Replica<M>,
     /// Which node a number belongs to, and the other way round; numbers of members that left stay until they are given again.
     pub(crate) numbers: Numbers,
-    /// Where clients reach the members that said so.
-    pub(crate) client_urls: BTreeMap<u64, Vec<String>>,
-    /// The names under which members started that were added by address alone.
-    pub(crate) names: BTreeMap<u64, String>,
+    /// What the members have said of themselves, by node.
+    pub(crate) attributes: BTreeMap<u64, Attributes>,
     /// Whether members and strategy may change.
     pub(crate) dynamic: bool,
     pub(crate) facts: Facts,
@@ -172,6 +134,8 @@ pub(crate) struct LocalReplica<M> {
     /// Requests that the driver must pass to the engine.
     pub(crate) wanted: Vec<Wanted>,
     waiters: Waiters<M>,
+    /// Reads that must wait until a partly applied command is complete.
+    deferred_reads: Vec<(Look<M>, Answer)>,
     /// Something was offered since the last step.
     offered: bool,
     facts_at: Option<Instant>,
@@ -249,6 +213,7 @@ impl<M: StateMachine> LocalReplica<M> {
             Waiter::Reply(reply) => drop(reply.send(answer)),
             Waiter::Token(waiter) => waiter.answer(answer, self.position()),
             Waiter::Kept(reply) => self.wanted.push(Wanted::Kept(reply, answer.is_ok())),
+            Waiter::Look(run) if answer.is_ok() && self.replica.is_applying() => self.deferred_reads.push((run, answer)),
             Waiter::Look(run) => run(answer.map(|reply| (self.replica.machine(), reply.stamp))),
         }
     }
@@ -285,6 +250,11 @@ impl<M: StateMachine> LocalReplica<M> {
         self.replica.settings().configuration.member(self.me()).is_none()
     }
 
+    /// The ids of the cluster and of this member, as clients see them.
+    pub(crate) fn identity(&self) -> Identity {
+        Identity { cluster: self.numbers.shown_cluster, member: self.numbers.shown(self.me()) }
+    }
+
     pub(crate) fn voters(&self) -> ReplicaSet {
         self.replica.settings().config.voters()
     }
@@ -296,14 +266,15 @@ impl<M: StateMachine> LocalReplica<M> {
             let node = self.numbers.node(member.id);
             let peer = replica.peers.iter().find(|(id, _)| *id == member.id).map(|(_, peer)| peer);
             let mine = member.id == self.me();
+            let attributes = self.attributes.get(&node).filter(|attributes| attributes.describe(member));
             MemberStatus {
                 member: member.clone(),
-                node,
+                node: self.numbers.shown(member.id),
                 heard: mine || nodes.connected.contains(&node),
                 epoch: if mine { self.epoch().0 } else { peer.map_or(0, |peer| peer.executed.epoch.0) },
                 lag: if mine { Some(0) } else { peer.and_then(|peer| peer.lag) },
-                client_urls: self.client_urls.get(&node).cloned().unwrap_or_default(),
-                started_as: self.names.get(&node).filter(free).cloned().unwrap_or_default(),
+                client_urls: attributes.map(|attributes| attributes.client_urls.clone()).unwrap_or_default(),
+                started_as: attributes.map(|attributes| &attributes.name).filter(free).cloned().unwrap_or_default(),
             }
         };
         replica.configuration.members.iter().map(status).collect()
@@ -316,14 +287,14 @@ impl<M: StateMachine> LocalReplica<M> {
     /// What is applied here, as tokens name it; `None` while not every member knows histories.
     fn position(&self) -> Option<Position> {
         let configuration = &self.replica.settings().configuration;
-        let (cluster, group, history) = (self.numbers.cluster, self.id, configuration.history);
+        let (cluster, group, history) = (self.numbers.shown_cluster, self.id, configuration.history);
         (configuration.level >= TOKEN_LEVEL).then(|| Position { cluster, group, history, applied: self.replica.mark().frontier })
     }
 
     /// The request to the replica whose answer includes everything that a token names.
     fn tokened(&self, token: &ReadToken, what: Tokened, timeout: Duration) -> Result<Request, TokenRefused> {
         let configuration = &self.replica.settings().configuration;
-        let (cluster, history) = (self.numbers.cluster, configuration.history);
+        let (cluster, history) = (self.numbers.shown_cluster, configuration.history);
         let consistency = |level: Freshness| match configuration.level {
             0..TOKEN_LEVEL if level.uses_token() => Err(TokenRefused::TooEarly),
             _ => Ok(token.consistency(level, cluster, self.id, history)?),
@@ -365,8 +336,8 @@ impl<M: StateMachine> Group<M> {
             id: options.id,
             name: options.name.clone(),
             numbers: Numbers::new(cluster, &replica.settings().configuration),
-            client_urls: BTreeMap::new(),
-            names: BTreeMap::new(),
+            attributes: BTreeMap::new(),
+            deferred_reads: Vec::new(),
             dynamic,
             replica,
             facts: Facts::default(),
@@ -481,22 +452,22 @@ impl<M: StateMachine> Group<M> {
             change: replica.change.clone(),
             lead_waits: replica.lead_waits.clone(),
             passage: replica.passage,
-            follows: replica.follows.map_or(0, |id| local.numbers.node(id)),
+            follows: replica.follows.map_or(0, |id| local.numbers.shown(id)),
             members: local.member_status(&replica, nodes),
             namespace: local.name.clone(),
             strategy: local.replica.settings().strategy.traits.name,
             role: local.facts.role,
             epoch: local.epoch().0,
-            leader: local.facts.leader.map_or(0, |id| local.numbers.node(id)),
+            leader: local.facts.leader.map_or(0, |id| local.numbers.shown(id)),
             term: local.facts.term,
             executed: local.facts.executed,
             applied: local.replica.mark().frontier,
             stored: local.facts.stored,
             behind: local.facts.behind,
             pending: local.facts.pending,
-            voters: local.voters().iter().map(|id| local.numbers.node(id)).collect(),
+            voters: local.voters().iter().map(|id| local.numbers.shown(id)).collect(),
             errors: local.facts.errors.clone(),
-            node: local.numbers.node(local.me()),
+            node: local.numbers.shown(local.me()),
             failed: local.facts.failed,
             ..GroupStatus::default()
         };
@@ -532,7 +503,13 @@ impl<M: StateMachine> Group<M> {
     pub(crate) fn take_condition(&mut self) -> Option<Condition> {
         let local = &self.local;
         let (led, settled) = (local.facts.leader.is_some(), local.stopping && self.is_settled());
-        let condition = Condition { led, removed: local.is_removed(), settled, stored_at: local.facts.stored_at };
+        let condition = Condition {
+            led,
+            removed: local.is_removed(),
+            released: local.replica.is_released(),
+            settled,
+            stored_at: local.facts.stored_at,
+        };
         (std::mem::replace(&mut self.reported, condition) != condition).then_some(condition)
     }
 
@@ -546,6 +523,11 @@ impl<M: StateMachine> Group<M> {
 
     /// Hands the replies of the last step to those who wait.
     pub(crate) fn answer(&mut self) {
+        if !self.local.deferred_reads.is_empty() && !self.local.replica.is_applying() {
+            for (run, answer) in std::mem::take(&mut self.local.deferred_reads) {
+                self.local.answer(Waiter::Look(run), answer);
+            }
+        }
         let mut replies = std::mem::take(&mut self.out.replies);
         for (token, answer) in replies.drain(..) {
             if let Some(waiter) = self.local.waiters.take(token) {
@@ -577,16 +559,12 @@ impl<M: StateMachine> Group<M> {
         local.facts_at = Some(local.now);
         let status = local.replica.status();
         let settings = local.replica.settings();
-        let term = settings.configuration.term_base;
-        let leads = settings.strategy.traits.has_leader && status.role == "voter";
-        let (leader, term) = match leads {
-            true => (status.protocol.leader, term + status.protocol.ballot),
-            // Where the protocol has no leader, or it is unknown who leads, a voter stands in for one.
-            false => (stand_in(local, nodes, status.role), term + local.epoch().0 + 1),
-        };
+        // Where the protocol has no leader, or it is unknown who leads, a voter stands in for one.
+        let knows_leader = settings.strategy.traits.has_leader && status.role == "voter";
+        let leader = if knows_leader { status.protocol.leader } else { stand_in(local, nodes, status.role) };
         local.facts.role = status.protocol.role;
         local.facts.leader = leader;
-        local.facts.term = local.facts.term.max(term);
+        local.facts.term = local.replica.term();
         local.facts.executed = status.executed.count();
         local.facts.stored = status.stored.count();
         local.facts.stored_at = (status.stored.epoch.0, status.stored.count());
@@ -632,9 +610,11 @@ fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &Nodes) {
 fn stand_in<M: StateMachine>(local: &LocalReplica<M>, nodes: &Nodes, role: &str) -> Option<ReplicaId> {
     let config = &local.replica.settings().config;
     let reached = local.numbers.among(nodes).with(config.me).intersection(config.voters());
-    let first = local.replica.settings().configuration.first.filter(|&first| reached.contains(first));
+    // A member that hangs keeps its connections open.
+    let responsive = Some(reached.minus(local.replica.unresponsive())).filter(|responsive| !responsive.is_empty()).unwrap_or(reached);
+    let first = local.replica.settings().configuration.first.filter(|&first| responsive.contains(first));
     let enough = config.quorums.is_quorum(concur_core::Phase::Accept, reached) && role != "joining";
     // A learner reaches the voters through any one of them.
     let found = enough || (role == "observer" && !reached.is_empty());
-    found.then(|| first.or_else(|| reached.iter().next()))?
+    found.then(|| first.or_else(|| responsive.iter().next()))?
 }

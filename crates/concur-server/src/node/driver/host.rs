@@ -29,6 +29,7 @@ use crate::random::random;
 use crate::seldom::Seldom;
 use concur_core::GroupId;
 use concur_network::Envelope;
+use concur_store::log::LogError;
 use state::{HostedGroup, Membership, Phase, Room, Upkeep};
 use std::collections::{BTreeSet, VecDeque};
 use std::task::{Context, Poll};
@@ -39,8 +40,9 @@ const SYNC: Duration = Duration::from_secs(2);
 
 impl Host {
     /// Dials the members of all groups, and lets the further threads begin. Must be called on the runtime.
-    pub(crate) fn start(parts: Parts, hosted: Vec<Hosted>) -> Self {
+    pub(crate) fn start(parts: Parts, hosted: &[Hosted]) -> Self {
         let now = Instant::now();
+        let membership = Membership::new(hosted.iter().map(|hosted| hosted.listed.clone()).collect(), parts.etcd_group);
         let mut host = Self {
             parts,
             groups: hosted.iter().map(|hosted| (hosted.listed.id, HostedGroup::new(hosted))).collect(),
@@ -51,7 +53,7 @@ impl Host {
             flushed: Vec::new(),
             unsynced: Vec::new(),
             awaits_checkpoint: false,
-            membership: Membership { listed: hosted.into_iter().map(|hosted| hosted.listed).collect(), ..Membership::default() },
+            membership,
             upkeep: Upkeep::default(),
             sync_at: next_sync(now),
             room: Room::new(now),
@@ -62,6 +64,8 @@ impl Host {
             phase: Phase::Running,
         };
         host.keep_peers();
+        let me = host.parts.peers.me();
+        host.notify_all(Notice::Attributes(me.node, Box::new(me.attributes())));
         host.parts.threads.iter().for_each(GroupThread::begin);
         host
     }
@@ -124,6 +128,7 @@ impl Host {
         if !*self.parts.ready.borrow() && self.refused.is_none() && self.groups.values().all(|group| group.condition.led) {
             self.parts.ready.send_replace(true);
             forget_last_alive(&self.parts.dir);
+            self.note_participation();
         }
         self.look_at_membership(now);
         self.look_at_the_stop(now);
@@ -133,8 +138,13 @@ impl Host {
     /// Has the engine make its state durable, and attests the log.
     pub(super) fn sync(&mut self) -> Result<(), NodeError> {
         self.with_engine(Behind::sync);
-        if self.parts.log.attest()? {
-            self.parts.log.sync()?;
+        match self.parts.log.attest() {
+            Ok(true) => {
+                self.parts.log.sync()?;
+            }
+            Ok(false) => {}
+            Err(LogError::Full { .. }) => self.log_is_full(true),
+            Err(error) => return Err(error.into()),
         }
         Ok(())
     }
@@ -159,6 +169,7 @@ impl Host {
                 }
                 FromPeer::Health(node, health) => self.notify_all(Notice::Health(node, health)),
                 FromPeer::Met(node, met) => self.notify_all(Notice::Met(node, Box::new(met))),
+                FromPeer::Attributes(node, attributes) => self.notify_all(Notice::Attributes(node, Box::new(attributes))),
                 FromPeer::Stranger(address) => self.stranger(address),
                 FromPeer::Told(told) => self.told(told),
             }

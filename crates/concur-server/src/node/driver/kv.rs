@@ -94,7 +94,8 @@ impl StoreTasks {
         if local.facts.leader.is_some() {
             self.led_wall_ms = wall_ms;
         }
-        if leads {
+        // Without a leader, the timekeeper sees a deadline first, and goes on if the stand-in hangs.
+        if leads || local.replica.is_timekeeper() {
             let leases = local.replica.machine().expired(wall_ms, LEASES_MAX);
             if self.expiry.proposes(&leases, now_ms) {
                 local.propose(Command::LeaseExpire { leases }.by_node().to_bytes());
@@ -107,7 +108,7 @@ impl StoreTasks {
         let quota_bytes = self.options.quota_bytes;
         if self.leads && now_ms >= self.quota_at_ms && local.replica.machine().config().quota_bytes != quota_bytes {
             self.quota_at_ms = now_ms + QUOTA_AGAIN_MS;
-            local.propose(Command::SetQuota { quota_bytes }.to_bytes());
+            local.propose(Command::SetQuota { quota_bytes }.by_node().to_bytes());
         }
     }
 
@@ -138,7 +139,8 @@ impl GroupTasks<Kv> for StoreTasks {
 
     fn stepped(&mut self, local: &mut LocalReplica<Kv>) {
         let pulse = &self.options.pulse;
-        pulse.set_leader(local.facts.leader.map_or(0, |id| local.numbers.node(id)), local.facts.term);
+        pulse.set_leader(local.facts.leader.map_or(0, |id| local.numbers.shown(id)), local.facts.term);
+        pulse.set_identity(local.identity());
         pulse.set_removed(local.is_removed());
         pulse.auth().observe(local.replica.machine().auth());
         self.options.hub.advance(local.replica.machine());

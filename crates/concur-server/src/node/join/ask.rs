@@ -45,11 +45,10 @@ impl Joined {
             groups.push(JoinedGroup { id: GroupId(group.id), namespace: group.namespace, per_key: group.per_key, configuration });
         }
         let own = own_addresses(asking.own);
-        let listed = |group: &JoinedGroup| {
-            let named = group.configuration.named(asking.name);
-            named.or_else(|| group.configuration.members.iter().find(|member| own.contains(&member.peer))).map(|member| member.name.clone())
-        };
-        let name = groups.iter().find_map(listed).ok_or_else(malformed)?;
+        // The address comes first: a member that is being replaced may still have the name.
+        let members = || groups.iter().flat_map(|group| &group.configuration.members);
+        let listed = members().find(|member| own.contains(&member.peer)).or_else(|| members().find(|member| member.name == asking.name));
+        let name = listed.ok_or_else(malformed)?.name.clone();
         let voter = |group: &JoinedGroup| group.configuration.named(&name).is_some_and(|member| member.role.votes());
         if groups.iter().any(voter) {
             return Err(Refusal::Later(format!(
@@ -92,8 +91,8 @@ impl Asking<'_> {
 }
 
 /// Asks one node, of whose cluster the caller is a member.
-pub(crate) async fn ask_one(dialer: &Dialer, address: &str, name: &str, token: &str) -> Result<Told, String> {
-    match tokio::time::timeout(ANSWER_TIME_MAX, ask(dialer, address, name, token, Vec::new())).await {
+pub(crate) async fn ask_one(dialer: &Dialer, address: &str, name: &str, token: &str, own: &str) -> Result<Told, String> {
+    match tokio::time::timeout(ANSWER_TIME_MAX, ask(dialer, address, name, token, own_addresses(own))).await {
         Ok(Ok(reply)) => {
             let read = |group: &Group| Some((GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?));
             Ok(Told { cluster: reply.cluster, configurations: reply.groups.iter().filter_map(read).collect() })

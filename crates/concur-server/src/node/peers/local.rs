@@ -30,7 +30,7 @@ impl Local {
         known.meet(&me.start);
         for (&other, to) in inboxes.iter() {
             // All members run in one program, so they know the same feature level.
-            let met = || Met { client_urls: Vec::new(), level: FEATURE_LEVEL, name: String::new() };
+            let met = || Met { level: FEATURE_LEVEL, cluster_id: 0 };
             let _ = to.try_send(FromPeer::Met(me.node, met()));
             let _ = to.try_send(FromPeer::Health(me.node, Health::Up));
             let _ = inbox.try_send(FromPeer::Met(other, met()));

@@ -6,6 +6,9 @@
 //! disk is always refused: [`DiskSeen`](concur_peers::DiskSeen) detects it from what the node remembers of each peer (`memory`), and both
 //! sides of a stream check.
 //!
+//! Clusters with equal names have equal ids on links, so a caller must also show that it is the listed member (`hello`). A node that
+//! cannot be dialled opens the stream in the other direction too (`reverse`).
+//!
 //! A stream is frames on the bare connection (`framed`), which the driver writes itself. If the other side rejects their preface, as an older
 //! program or an HTTP proxy does, the node dials again and opens a gRPC stream. Each connection negotiates anew.
 //!
@@ -21,27 +24,32 @@
 //! A connection that is reset or refused is reported at once as a hint that the peer's process is gone.
 
 mod accept;
+mod attributes;
 mod dial;
 mod distance;
 mod framed;
 mod hello;
 mod memory;
 mod outbox;
+mod reverse;
 
 pub(crate) use accept::Acceptor;
 pub(crate) use dial::connect;
-pub(crate) use memory::Memory;
 
 use super::known::{FromPeer, INBOX_MAX, Listed, Me, Peer, Standing, lock};
 use super::{Links, Peers};
 use crate::metrics::PeerMetrics;
 use crate::node::NodeOptions;
+use accept::Accepting;
+use attributes::AttributeStore;
 use bytes::Bytes;
 use concur_tls::Dialer;
 use dial::Dial;
 use hello::{Directory, Shared};
+use memory::Memory;
 use outbox::Outbox;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -53,6 +61,7 @@ const KEEP_EVERY: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct Streams {
     shared: Shared,
+    accepting: Accepting,
     dialer: Dialer,
     outboxes: BTreeMap<u64, (Peer, Arc<Outbox>)>,
     /// How far the log was durable when peers were told last.
@@ -61,15 +70,28 @@ struct Streams {
 
 impl Peers {
     /// Makes the dialling side and the acceptor. Must be called on a runtime.
-    pub(crate) fn streams(me: Me, memory: Memory, options: &NodeOptions, metrics: PeerMetrics) -> (Self, Acceptor) {
+    pub(crate) fn streams(me: Me, data_dir: &Path, options: &NodeOptions, metrics: PeerMetrics) -> (Self, Acceptor) {
         let (dialer, distances) = (options.dialer.clone(), Arc::new(options.distances.clone()));
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
-        let (memory, standing) = (Arc::new(memory), Arc::<Mutex<Standing>>::default());
-        let shared =
-            Shared { me: me.clone(), directory: Arc::default(), memory, standing: standing.clone(), inbox: sender, metrics, distances };
+        let (memory, standing) = (Arc::new(Memory::read(data_dir)), Arc::<Mutex<Standing>>::default());
+        let attributes = Arc::new(AttributeStore::read(data_dir));
+        attributes.all().into_iter().for_each(|(node, known)| drop(sender.try_send(FromPeer::Attributes(node, known))));
+        let shared = Shared {
+            me: me.clone(),
+            directory: Arc::default(),
+            attributes,
+            reached: Arc::default(),
+            reverse: Arc::default(),
+            memory,
+            standing: standing.clone(),
+            inbox: sender,
+            metrics,
+            distances,
+        };
         tokio::spawn(keep_memory(shared.clone()));
-        let acceptor = Acceptor::new(shared.clone());
-        let streams = Streams { shared, dialer, outboxes: BTreeMap::new(), told: 0 };
+        let accepting = Accepting::new(shared.clone());
+        let acceptor = Acceptor::new(accepting.clone());
+        let streams = Streams { shared, accepting, dialer, outboxes: BTreeMap::new(), told: 0 };
         (Self::new(me, Box::new(streams), inbox, standing), acceptor)
     }
 }
@@ -89,7 +111,7 @@ impl Links for Streams {
             self.outboxes.entry(node).or_insert_with(|| {
                 let outbox = Arc::new(Outbox::default());
                 outbox.tell(self.told);
-                let dial = Dial { shared: self.shared.clone(), dialer: self.dialer.clone() };
+                let dial = Dial { shared: self.shared.clone(), accepting: self.accepting.clone(), dialer: self.dialer.clone() };
                 tokio::spawn(dial.run(peer.clone(), outbox.clone()));
                 (peer.clone(), outbox)
             });
@@ -122,9 +144,9 @@ impl Links for Streams {
 
     fn ask(&self, address: String) {
         let (dialer, sender) = (self.dialer.clone(), self.shared.inbox.clone());
-        let Me { name, token, .. } = self.shared.me.clone();
+        let Me { name, token, peer, .. } = self.shared.me.clone();
         tokio::spawn(async move {
-            match crate::node::join::ask_one(&dialer, &address, &name, &token).await {
+            match crate::node::join::ask_one(&dialer, &address, &name, &token, &peer).await {
                 Ok(told) => drop(sender.send(FromPeer::Told(told)).await),
                 Err(why) => tracing::info!(address, "an unknown node connected, and could not be asked for its membership: {why}"),
             }
@@ -140,6 +162,7 @@ impl Links for Streams {
 async fn keep_memory(shared: Shared) {
     while !shared.inbox.is_closed() {
         shared.memory.keep().await;
+        shared.attributes.persist().await;
         tokio::time::sleep(KEEP_EVERY).await;
     }
 }

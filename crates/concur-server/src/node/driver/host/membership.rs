@@ -1,20 +1,23 @@
 //! Membership at the node: the configurations of its groups decide which peers it dials and accepts.
 //!
 //! Peers keep dialling a removed node for a while, so that it learns of its removal and hands over waiting requests. A node that all its
-//! groups have removed answers for the same time, and then stops by itself.
+//! groups have removed stops by itself once the remaining voters have stored that decision.
 
 use super::state::Host;
 use crate::node::driver::exchange::Notice;
+use crate::node::driver::group::Condition;
 use crate::node::ids::member_id;
 use crate::node::peers::{Peer, Told};
 use concur_core::GroupId;
-use concur_peers::Configuration;
+use concur_peers::{ASKED_LEVEL, Configuration};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a removed node keeps answering, and how long the others keep talking to it: until it has stopped.
+/// How long a removed node waits for the remaining voters, and how long it then has to answer the requests in flight.
 const LEAVING: Duration = Duration::from_secs(20);
+const RELEASE_GRACE: Duration = Duration::from_secs(1);
+/// How long the others keep talking to it.
 const TALKED_TO: Duration = Duration::from_secs(30);
 
 /// How often the node asks an unknown peer for the membership.
@@ -27,6 +30,12 @@ impl Host {
             listed.configuration = configuration;
             self.keep_peers();
         }
+    }
+
+    /// This node has taken part in its groups, so its data belongs to its present member ids.
+    pub(super) fn note_participation(&mut self) {
+        self.membership.listed.iter_mut().for_each(|listed| listed.is_blank = false);
+        self.keep_peers();
     }
 
     /// An unknown peer called. If it joined while this node was away, it knows the current membership.
@@ -52,8 +61,8 @@ impl Host {
             }
             for member in &configuration.members {
                 let node = member_id(told.cluster, &member.name);
-                let (name, address) = (member.name.clone(), member.peer.clone());
-                let peer = Peer { node, name, address, votes: member.role.votes(), incarnation: member.incarnation };
+                let peer =
+                    Peer { votes: member.role.votes(), incarnation: member.incarnation, ..Peer::new(node, &member.name, &member.peer) };
                 members.insert(node, peer);
             }
             self.notify(id, Notice::Later(id, Box::new(configuration)));
@@ -68,17 +77,17 @@ impl Host {
     /// Dials and accepts the members of all groups.
     pub(super) fn keep_peers(&mut self) {
         let mut wanted: BTreeMap<u64, Peer> = BTreeMap::new();
-        for member in self.membership.listed.iter().flat_map(|listed| &listed.configuration.members) {
-            let node = member_id(self.parts.peers.cluster(), &member.name);
-            let entry = wanted.entry(node).or_insert_with(|| Peer {
-                node,
-                name: member.name.clone(),
-                address: member.peer.clone(),
-                votes: false,
-                incarnation: 0,
-            });
-            entry.votes |= member.role.votes();
-            entry.incarnation = entry.incarnation.max(if member.role.votes() { member.incarnation } else { 0 });
+        for configuration in self.membership.listed.iter().map(|listed| &listed.configuration) {
+            // Founders may reach one member at different addresses. Automatic reconfigurations must not replace them by the proposer's.
+            let is_founding = configuration.level >= ASKED_LEVEL && configuration.asked == configuration.history;
+            for member in &configuration.members {
+                let node = member_id(self.parts.peers.cluster(), &member.name);
+                let address = self.membership.initial_addresses.get(&member.name).filter(|_| is_founding).unwrap_or(&member.peer);
+                let entry = wanted.entry(node).or_insert_with(|| Peer::new(node, &member.name, address));
+                entry.add_fallback(address);
+                entry.votes |= member.role.votes();
+                entry.incarnation = entry.incarnation.max(if member.role.votes() { member.incarnation } else { 0 });
+            }
         }
         let now = Instant::now();
         let membership = &mut self.membership;
@@ -100,10 +109,15 @@ impl Host {
         if self.membership.left.values().any(|(_, since)| now.duration_since(*since) >= TALKED_TO) {
             self.keep_peers();
         }
-        let removed = self.groups.values().all(|group| group.condition.removed) && !self.groups.is_empty();
+        let is_rejected = self.parts.peers.is_removed();
+        let all = |holds: fn(&Condition) -> bool| {
+            is_rejected || !self.groups.is_empty() && self.groups.values().all(|group| holds(&group.condition))
+        };
+        let (removed, released) = (all(|condition| condition.removed), all(|condition| condition.released));
+        self.membership.released_at = released.then(|| self.membership.released_at.unwrap_or(now));
         match self.membership.removed_at {
             None if removed => {
-                tracing::warn!("this node was removed from the cluster: it stops in {} s", LEAVING.as_secs());
+                tracing::warn!("this node was removed from the cluster and stops. To add it again, delete its data directory first");
                 self.membership.removed_at = Some(now);
                 self.parts.ready.send_replace(false);
             }
@@ -114,6 +128,7 @@ impl Host {
 
     /// Whether this node was removed and has answered for long enough.
     pub(super) fn is_gone(&self) -> bool {
-        self.membership.removed_at.is_some_and(|since| since.elapsed() >= LEAVING)
+        let has_passed = |since: Option<Instant>, wait| since.is_some_and(|since| since.elapsed() >= wait);
+        has_passed(self.membership.released_at, RELEASE_GRACE) || has_passed(self.membership.removed_at, LEAVING)
     }
 }

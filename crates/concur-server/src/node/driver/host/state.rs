@@ -28,6 +28,8 @@ pub(crate) struct Parts {
     pub(crate) engine_events: mpsc::UnboundedReceiver<EngineEvent>,
     pub(crate) peers: Peers,
     pub(crate) synced: Vec<Measure>,
+    /// The group whose addresses take precedence.
+    pub(crate) etcd_group: GroupId,
     pub(crate) checkpoint_bytes: u64,
     pub(crate) reserve_bytes: u64,
     pub(crate) stop_time_max: Duration,
@@ -186,12 +188,25 @@ impl Upkeep {
 /// The known peers, those that left and when, and since when this node is in no configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
-    /// The groups, each with the configuration that it applied last.
+    /// The groups, etcd's first, each with the configuration that it applied last.
     pub(crate) listed: Vec<Listed>,
     pub(crate) known: BTreeMap<u64, Peer>,
     pub(crate) left: BTreeMap<u64, (Peer, Instant)>,
     pub(crate) removed_at: Option<Instant>,
+    /// Since when no other member needs this removed node.
+    pub(crate) released_at: Option<Instant>,
+    /// The members' addresses when this node started, by name.
+    pub(crate) initial_addresses: BTreeMap<String, String>,
     /// Members of configurations that this node has not applied yet, as a peer reported them; and when the node last asked.
     pub(crate) told: BTreeMap<u64, Peer>,
     pub(crate) asked_at: Option<Instant>,
+}
+
+impl Membership {
+    pub(super) fn new(mut listed: Vec<Listed>, etcd_group: GroupId) -> Self {
+        listed.sort_by_key(|listed| listed.id != etcd_group);
+        let members = listed.iter().rev().flat_map(|listed| &listed.configuration.members);
+        let initial_addresses = members.map(|member| (member.name.clone(), member.peer.clone())).collect();
+        Self { listed, initial_addresses, ..Self::default() }
+    }
 }

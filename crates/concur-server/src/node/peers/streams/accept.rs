@@ -2,7 +2,8 @@
 
 use super::distance::Way;
 use super::framed::{self, PING_EVERY, Reader, Tag, Writer};
-use super::hello::{Kind, MESSAGE_BYTES_MAX, REFUSED, Refusal, Shared};
+use super::hello::{Kind, MESSAGE_BYTES_MAX, REFUSED, Refusal, Shared, Side};
+use super::reverse::IncomingGuard;
 use crate::node::peers::known::{FromPeer, INBOX_MAX, Listed, Met, lock};
 use crate::seldom::Seldom;
 use crate::serve::{Answering, Divert};
@@ -46,8 +47,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    pub(super) fn new(shared: Shared) -> Self {
-        let accepting = Accepting { shared, newest: Arc::default(), refused: Arc::default() };
+    pub(super) fn new(accepting: Accepting) -> Self {
         Self { server: PeerServer::new(accepting.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), accepting }
     }
 
@@ -83,8 +83,8 @@ impl Service<Request<Incoming>> for Acceptor {
     }
 }
 
-#[derive(Clone)]
-struct Accepting {
+#[derive(Debug, Clone)]
+pub(super) struct Accepting {
     shared: Shared,
     /// The number of each caller's newest stream; older ones are not read any more.
     newest: Arc<Mutex<BTreeMap<u64, u64>>>,
@@ -98,55 +98,66 @@ struct Admitted {
     stream: u64,
     way: Way,
     received: Counter,
+    _counted: IncomingGuard,
 }
 
 impl Accepting {
+    pub(super) fn new(shared: Shared) -> Self {
+        Self { shared, newest: Arc::default(), refused: Arc::default() }
+    }
+
     async fn serve_framed(&self, stream: Stream) -> io::Result<()> {
         let (mut reader, mut writer) = timeout(HELLO_TIME_MAX, framed::open(stream, None)).await??;
         let (Tag::HELLO, body) = timeout(HELLO_TIME_MAX, reader.next()).await?? else {
             return Err(io::Error::other("a stream begins with a hello"));
         };
         let hello = Hello::decode(body)?;
-        match self.greet(&hello).await {
-            Ok(from) => {
-                answer(&mut writer, Tag::HELLO, self.shared.me.hello(hello.node).encode_to_vec().into()).await?;
-                reader.body_bytes_max = MESSAGE_BYTES_MAX;
-                self.read_framed(&from, reader, writer).await
-            }
-            Err(Refusal { kind, why }) => {
-                answer(&mut writer, Tag::REFUSAL, format!("{}\n{why}", kind.code().unwrap_or_default()).into()).await
+        if let Err(Refusal { kind, why }) = self.greet(&hello).await {
+            return answer(&mut writer, Tag::REFUSAL, format!("{}\n{why}", kind.code()).into()).await;
+        }
+        let from = (!hello.reverse).then(|| self.register(hello.node));
+        answer(&mut writer, Tag::HELLO, self.shared.hello(hello.node).encode_to_vec().into()).await?;
+        match from {
+            Some(from) => self.read_framed(&from, reader, writer).await,
+            None => {
+                self.shared.reverse.offer(hello.node, (reader, writer));
+                Ok(())
             }
         }
     }
 
+    /// Receives on a reverse connection that this node has dialled.
+    pub(super) async fn receive(&self, node: u64, reader: Reader, writer: Writer) -> io::Result<()> {
+        self.read_framed(&self.register(node), reader, writer).await
+    }
+
     /// Admits or refuses a caller, and tells the driver of it.
-    async fn greet(&self, hello: &Hello) -> Result<Admitted, Refusal> {
-        let (met, stream) = self.admit(hello).await.inspect_err(|refusal| {
+    async fn greet(&self, hello: &Hello) -> Result<(), Refusal> {
+        let met = self.admit(hello).await.inspect_err(|refusal| {
             if self.is_stranger(hello) {
                 let _ = self.shared.inbox.try_send(FromPeer::Stranger(hello.peer.clone()));
             }
             self.log_refusal(hello, &refusal.why);
         })?;
-        let (node, shared) = (hello.node, &self.shared);
-        shared
-            .inbox
-            .send(FromPeer::Met(node, met))
-            .await
-            .map_err(|_| Refusal { kind: Kind::Caller, why: "the node is stopping".into() })?;
-        Ok(Admitted { node, stream, way: Way::new(shared.inbox.clone(), shared.distance(node)), received: shared.metrics.from(node) })
+        let sent = self.shared.inbox.send(FromPeer::Met(hello.node, met)).await;
+        sent.map_err(|_| Refusal { kind: Kind::Caller, why: "the node is stopping".into() })
     }
 
-    /// Checks a hello, and numbers the caller's stream.
-    async fn admit(&self, hello: &Hello) -> Result<(Met, u64), Refusal> {
+    /// Makes a new stream the one that is read from a peer.
+    fn register(&self, node: u64) -> Admitted {
+        let stream = *lock(&self.newest).entry(node).and_modify(|stream| *stream += 1).or_default();
+        let shared = &self.shared;
+        let way = Way::new(shared.inbox.clone(), shared.distance(node));
+        Admitted { node, stream, way, received: shared.metrics.from(node), _counted: shared.reverse.count_incoming(node) }
+    }
+
+    async fn admit(&self, hello: &Hello) -> Result<Met, Refusal> {
         if let Some(why) = &lock(&self.shared.standing).old_copy {
             return Err(Refusal { kind: Kind::Caller, why: format!("this node takes no part: {why}") });
         }
-        let met = self.shared.admit(hello).await?;
+        let met = self.shared.admit(hello, Side::Caller).await?;
         lock(&self.refused).remove(&hello.node);
-        let mut newest = lock(&self.newest);
-        let stream = newest.entry(hello.node).or_default();
-        *stream += 1;
-        Ok((met, *stream))
+        Ok(met)
     }
 
     /// Logs a refusal, unless the caller's last one had the same reason.
@@ -197,6 +208,7 @@ impl Accepting {
 
     /// Passes the envelopes of each read to the driver together, and answers pings.
     async fn read_framed(&self, from: &Admitted, mut reader: Reader, mut writer: Writer) -> io::Result<()> {
+        reader.body_bytes_max = MESSAGE_BYTES_MAX;
         let mut intervals = tokio::time::interval(PING_EVERY);
         intervals.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut silent_intervals, mut ticks) = (0, Seldom::default());
@@ -262,8 +274,10 @@ async fn answer(writer: &mut Writer, tag: Tag, body: Bytes) -> io::Result<()> {
 
 fn status_of(Refusal { kind, why }: Refusal) -> Status {
     let mut metadata = MetadataMap::new();
-    if let Some(code) = kind.code() {
-        metadata.insert(REFUSED, tonic::metadata::MetadataValue::from_static(code));
+    if kind != Kind::Caller
+        && let Ok(code) = kind.code().parse()
+    {
+        metadata.insert(REFUSED, code);
     }
     Status::with_metadata(Code::FailedPrecondition, why, metadata)
 }
@@ -277,9 +291,10 @@ impl PeerService for Accepting {
         let first = timeout(HELLO_TIME_MAX, frames.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello came"))??;
         let hello = first.and_then(|first| first.hello).ok_or_else(|| Status::invalid_argument("a stream begins with a hello"))?;
-        let from = self.greet(&hello).await.map_err(status_of)?;
+        self.greet(&hello).await.map_err(status_of)?;
+        let from = self.register(hello.node);
         let (open, answers) = mpsc::channel(INBOX_MAX);
-        let answer = Frames { hello: Some(self.shared.me.hello(hello.node)), ..Frames::default() };
+        let answer = Frames { hello: Some(self.shared.hello(hello.node)), ..Frames::default() };
         open.try_send(Ok(answer)).map_err(|_| Status::internal("no room for a hello"))?;
         tokio::spawn(self.clone().read_grpc(from, frames, open));
         Ok(Response::new(ReceiverStream::new(answers)))
@@ -291,7 +306,9 @@ impl PeerService for Accepting {
 
     async fn cluster(&self, request: tonic::Request<ClusterRequest>) -> Result<Response<ClusterReply>, Status> {
         let request = request.into_inner();
-        if request.token != self.shared.me.token {
+        // As in etcd, the token only founds a cluster: a node that was added by its address needs none.
+        let is_listed = |listed: &Listed| listed.configuration.members.iter().any(|member| request.peers.contains(&member.peer));
+        if request.token != self.shared.me.token && !lock(&self.shared.directory).groups.iter().any(is_listed) {
             return Err(Status::failed_precondition("this cluster has another token (--initial-cluster-token): correct it"));
         }
         let groups = self.groups_of(&request);

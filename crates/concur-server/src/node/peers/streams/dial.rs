@@ -1,8 +1,10 @@
 //! Dialling: one task a peer, which connects, sends what waits, and connects again.
 
-use super::framed::{self, PING_EVERY, Reader, Tag};
-use super::hello::{Kind, MESSAGE_BYTES_MAX, REFUSED, Shared};
+use super::accept::Accepting;
+use super::framed::{self, PING_EVERY, Reader, Tag, Writer};
+use super::hello::{Kind, MESSAGE_BYTES_MAX, REFUSED, Shared, Side};
 use super::outbox::Outbox;
+use super::reverse::REVERSE_LEVEL;
 use crate::metrics::ToPeer;
 use crate::node::peers::known::{FromPeer, Peer, lock};
 use bytes::Buf;
@@ -12,12 +14,12 @@ use concur_proto::concur::peer::v1::{Hello, PingRequest};
 use concur_tls::Dialer;
 use prometheus_client::metrics::histogram::Histogram;
 use prost::Message;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::transport::{Channel, Endpoint};
-use tower_service::Service;
 
 /// How long to wait before the first new attempt, and the longest wait.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -27,9 +29,13 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long a peer may stay silent after a ping.
 const SILENCE: Duration = Duration::from_secs(5);
 
+/// How long a connected peer has to dial this node, before this node opens a reverse connection.
+const REVERSE_AFTER: Duration = Duration::from_secs(1);
+
 /// What every task that dials knows.
 pub(super) struct Dial {
     pub(super) shared: Shared,
+    pub(super) accepting: Accepting,
     pub(super) dialer: Dialer,
 }
 
@@ -40,12 +46,27 @@ impl Dial {
         let mut pause = PAUSE;
         let mut told = String::new();
         let metrics = self.shared.metrics.to(peer.node);
+        let (mut offers, mut offered, mut failures) = (self.shared.reverse.subscribe(peer.node), None, 0);
         while !outbox.is_closed() && !self.shared.inbox.is_closed() {
             if let Some(known) = lock(&self.shared.directory).peers.get(&peer.node) {
                 peer.clone_from(known);
             }
+            if let Some(fallback) = (failures % (1 + peer.fallbacks.len())).checked_sub(1) {
+                peer.address.clone_from(&peer.fallbacks[fallback]);
+            }
             outbox.dial();
-            let ended = self.once(&peer, &outbox, &mut pause, &metrics).await;
+            let ended = match offered.take() {
+                Some(connection) => self.send_on_reverse(&peer, connection, &outbox, &mut pause, &metrics).await,
+                None => tokio::select! {
+                    ended = self.once(&peer, &outbox, &mut pause, &metrics) => ended,
+                    Some(connection) = offers.recv() => {
+                        offered = Some(connection);
+                        outbox.disconnect();
+                        continue;
+                    }
+                },
+            };
+            failures += 1;
             outbox.disconnect();
             if outbox.is_closed() {
                 return; // Another task speaks for the peer, or nobody.
@@ -60,20 +81,34 @@ impl Dial {
                 tracing::info!(peer = peer.name, address = peer.address, "no connection to the peer: {why}");
                 told = why;
             }
-            tokio::time::sleep(pause).await;
+            offered = timeout(pause, offers.recv()).await.ok().flatten();
             pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
     /// Runs one connection to its end: a framed one, or a gRPC stream if the peer rejects the preface.
     async fn once(&self, peer: &Peer, outbox: &Arc<Outbox>, pause: &mut Duration, metrics: &ToPeer) -> Result<(), String> {
-        let uri = concur_tls::url(&peer.address).parse::<http::Uri>().map_err(|error| error.to_string())?;
-        let connected = timeout(CONNECT_TIME_MAX, self.dialer.connector().call(uri)).await.map_err(|_| "no answer")?;
-        let stream = connected.map_err(|error| error.to_string())?.into_inner();
-        let hello = self.shared.me.hello(peer.node).encode_to_vec();
+        let Some((reader, writer, level)) = self.open_framed(peer, false).await? else {
+            return self.once_by_grpc(peer, outbox, pause, metrics).await;
+        };
+        outbox.connect_framed(writer, metrics.sent.clone());
+        self.connected(peer, "framed", pause).await;
+        tokio::select! {
+            why = tend(reader, outbox, &metrics.round_trips) => Err(why),
+            never = self.keep_incoming(peer), if level >= REVERSE_LEVEL => match never {},
+        }
+    }
+
+    /// Opens a framed connection and exchanges hellos. Returns the peer's feature level too, or `None` if it rejects the preface.
+    async fn open_framed(&self, peer: &Peer, reverse: bool) -> Result<Option<(Reader, Writer, u32)>, String> {
+        let stream = timeout(CONNECT_TIME_MAX, self.dialer.dial(&peer.address))
+            .await
+            .map_err(|_| "no answer")?
+            .map_err(|error| error.to_string())?;
+        let hello = Hello { reverse, ..self.shared.hello(peer.node) }.encode_to_vec();
         // Silence is no rejection: a peer that is still starting would be left with gRPC for as long as it runs.
         let opened = timeout(CONNECT_TIME_MAX, framed::open(stream, Some(&hello))).await.map_err(|_| "no hello")?;
-        let Ok((mut reader, writer)) = opened else { return self.once_by_grpc(peer, outbox, pause, metrics).await };
+        let Ok((mut reader, writer)) = opened else { return Ok(None) };
         let first = timeout(CONNECT_TIME_MAX, reader.next()).await.map_err(|_| "no hello")?;
         let hello = match first.map_err(|error| error.to_string())? {
             (Tag::HELLO, body) => Hello::decode(body).ok(),
@@ -84,16 +119,48 @@ impl Dial {
             }
             _ => None,
         };
-        self.admit(peer, hello).await?;
+        Ok(Some((reader, writer, self.admit(peer, hello).await?)))
+    }
+
+    /// Opens a reverse connection whenever the peer has none to this node.
+    async fn keep_incoming(&self, peer: &Peer) -> Infallible {
+        let mut was_missing = true;
+        loop {
+            tokio::time::sleep(REVERSE_AFTER).await;
+            let is_missing = !self.shared.reverse.has_incoming(peer.node);
+            if std::mem::replace(&mut was_missing, is_missing)
+                && is_missing
+                && let Ok(Some((reader, writer, _))) = self.open_framed(peer, true).await
+            {
+                tracing::warn!(
+                    peer = peer.name,
+                    "the peer does not reach this node, so this node connects in both directions: check its peer address"
+                );
+                if let Err(error) = self.accepting.receive(peer.node, reader, writer).await {
+                    tracing::debug!(%error, "a reverse connection ended");
+                }
+            }
+        }
+    }
+
+    /// Sends on a connection that the peer has opened for that, until it ends.
+    async fn send_on_reverse(
+        &self,
+        peer: &Peer,
+        (reader, writer): (Reader, Writer),
+        outbox: &Outbox,
+        pause: &mut Duration,
+        metrics: &ToPeer,
+    ) -> Result<(), String> {
         outbox.connect_framed(writer, metrics.sent.clone());
-        self.connected(peer, "framed", pause).await;
+        self.connected(peer, "reverse", pause).await;
         Err(tend(reader, outbox, &metrics.round_trips).await)
     }
 
     async fn once_by_grpc(&self, peer: &Peer, outbox: &Arc<Outbox>, pause: &mut Duration, metrics: &ToPeer) -> Result<(), String> {
         let channel = timeout(CONNECT_TIME_MAX, connect(&self.dialer, &peer.address)).await.map_err(|_| "no answer".to_string())??;
         let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let stream = outbox.stream(self.shared.me.hello(peer.node), metrics.sent.clone());
+        let stream = outbox.stream(self.shared.hello(peer.node), metrics.sent.clone());
         let greeting = async {
             let mut answers = client.stream(stream).await?.into_inner();
             let first = answers.message().await?;
@@ -121,16 +188,16 @@ impl Dial {
         }
     }
 
-    /// Checks the peer's answering hello, and passes it to the driver.
-    async fn admit(&self, peer: &Peer, hello: Option<Hello>) -> Result<(), String> {
+    /// Checks the peer's answering hello, and passes it to the driver. Returns its feature level.
+    async fn admit(&self, peer: &Peer, hello: Option<Hello>) -> Result<u32, String> {
         let hello = hello.ok_or("the peer did not say who it is")?;
         if hello.node != peer.node {
             return Err(format!("{} was looked for at {}, and another node answers there: correct the addresses", peer.name, peer.address));
         }
-        let met = self.shared.admit(&hello).await.map_err(|refusal| refusal.why)?;
+        let met = self.shared.admit(&hello, Side::Callee).await.map_err(|refusal| refusal.why)?;
         lock(&self.shared.standing).refused.remove(&peer.node);
         let _ = self.shared.inbox.send(FromPeer::Met(peer.node, met)).await;
-        Ok(())
+        Ok(hello.level)
     }
 
     async fn connected(&self, peer: &Peer, transport: &str, pause: &mut Duration) {
@@ -145,6 +212,14 @@ impl Dial {
         let mut standing = lock(&self.shared.standing);
         let known = match Kind::of(code) {
             Kind::Caller => return why,
+            Kind::Unverified { run } => {
+                lock(&self.shared.reached).insert(peer.node, run);
+                return why;
+            }
+            Kind::Removed => {
+                standing.removed = true;
+                return why;
+            }
             Kind::OtherDisk => standing.refused.insert(peer.node, why.clone()),
             Kind::OldCopy => standing.old_copy.replace(why.clone()),
         };
@@ -195,7 +270,9 @@ async fn measure(mut client: PeerClient<Channel>, round_trips: Histogram) {
 }
 
 pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(concur_tls::url(address)).map_err(|error| error.to_string())?;
+    // The URI of a Unix socket only names the authority.
+    let url = if concur_tls::unix_path(address).is_some() { "http://localhost".to_owned() } else { concur_tls::url(address) };
+    let endpoint = Endpoint::from_shared(url).map_err(|error| error.to_string())?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIME_MAX)
         .initial_stream_window_size(16 << 20)
@@ -203,7 +280,7 @@ pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, S
         .http2_keep_alive_interval(SILENCE)
         .keep_alive_timeout(SILENCE)
         .keep_alive_while_idle(true);
-    endpoint.connect_with_connector(dialer.connector()).await.map_err(|error| {
+    endpoint.connect_with_connector(dialer.connector_to(address)).await.map_err(|error| {
         let mut text = error.to_string();
         let mut source = std::error::Error::source(&error);
         while let Some(cause) = source {

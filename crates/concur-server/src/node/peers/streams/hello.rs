@@ -1,10 +1,13 @@
 //! The hello that opens a stream, the checks that admit a peer, and the state shared by the dialling and accepting sides.
 
+use super::attributes::{self, AttributeStore};
 use super::memory::Memory;
+use super::reverse::Reverse;
 use crate::metrics::PeerMetrics;
-use crate::node::peers::known::{FromPeer, Listed, Me, Met, Peer, Standing, lock, old_copy};
+use crate::node::ids::member_id;
+use crate::node::peers::known::{Attributes, FromPeer, Listed, Me, Met, Peer, Standing, lock, old_copy};
 use concur_peers::{DiskSeen, DiskStart};
-use concur_proto::concur::peer::v1::Hello;
+use concur_proto::concur::peer::v1::{Hello, Membership};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +16,7 @@ use tokio::sync::mpsc;
 /// Version of the frames' encoding.
 pub(super) const FRAMES_VERSION: u32 = 1;
 /// The largest message of a stream: the largest batch, and room for what goes with it.
-pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// The metadata key by which a refusal says what is wrong with the caller's disk.
 pub(super) const REFUSED: &str = "concur-refused";
 
@@ -30,6 +33,10 @@ pub(crate) struct Shared {
     pub(crate) me: Me,
     pub(crate) directory: Arc<Mutex<Directory>>,
     pub(crate) memory: Arc<Memory>,
+    pub(crate) attributes: Arc<AttributeStore>,
+    pub(crate) reverse: Arc<Reverse>,
+    /// By peer, the run of the process that answered at its listed address.
+    pub(crate) reached: Arc<Mutex<BTreeMap<u64, u64>>>,
     pub(crate) standing: Arc<Mutex<Standing>>,
     pub(crate) inbox: mpsc::Sender<FromPeer>,
     pub(crate) metrics: PeerMetrics,
@@ -38,6 +45,35 @@ pub(crate) struct Shared {
 }
 
 impl Directory {
+    fn cluster_id(&self) -> u64 {
+        self.groups.first().map_or(0, |group| group.configuration.cluster_id)
+    }
+
+    /// Refuses a node whose every membership has ended. One that has just been removed may still connect and hand over.
+    fn check_removed(&self, me: &Me, hello: &Hello, seen: &DiskSeen) -> Result<(), Refusal> {
+        let is_caller = |name: &str| member_id(me.cluster, name) == hello.node;
+        let has_ended = |held: &Membership| {
+            let group = self.groups.iter().find(|group| group.id.0 == held.group);
+            group.is_some_and(|group| group.configuration.removed.iter().any(|(name, uid)| *uid == held.uid && is_caller(name)))
+        };
+        let is_listed = self.groups.iter().flat_map(|group| &group.configuration.members).any(|member| is_caller(&member.name));
+        let is_leaving = self.peers.contains_key(&hello.node) && !is_listed;
+        let is_ours = hello.cluster == me.cluster && hello.to == me.node && hello.cluster_id == self.cluster_id();
+        // Without a stored cluster id, only the disk shows that the caller is not a namesake from another cluster.
+        let is_ours = is_ours && (hello.cluster_id != 0 || hello.incarnation == seen.incarnation);
+        if !is_ours || is_leaving || hello.memberships.is_empty() || !hello.memberships.iter().all(has_ended) {
+            return Ok(());
+        }
+        let why = "the member has been permanently removed from the cluster: to add it again, delete its data directory first";
+        Err(Refusal { kind: Kind::Removed, why: why.into() })
+    }
+
+    /// Whether these attributes belong to the present member on that node.
+    fn is_current(&self, node: u64, attributes: &Attributes) -> bool {
+        let Some(peer) = self.peers.get(&node) else { return false };
+        self.groups.iter().filter_map(|group| group.configuration.named(&peer.name)).any(|member| attributes.describe(member))
+    }
+
     /// A program that does not know what its group uses would misread it.
     fn check_level(&self, hello: &Hello) -> Result<(), Refusal> {
         let Some(peer) = self.peers.get(&hello.node) else { return Ok(()) };
@@ -63,51 +99,101 @@ impl Shared {
     }
 
     /// Admits a peer that called or answered, or returns why not. Persists the identity of its disk before any of its messages counts.
-    pub(crate) async fn admit(&self, hello: &Hello) -> Result<Met, Refusal> {
-        let start = start_of(hello);
-        {
+    pub(super) async fn admit(&self, hello: &Hello, side: Side) -> Result<Met, Refusal> {
+        let learned = {
             let directory = lock(&self.directory);
-            check_hello(&self.me, hello, directory.peers.get(&hello.node), &self.memory.of(hello.node))?;
+            let (peer, seen) = (directory.peers.get(&hello.node), self.memory.of(hello.node));
+            directory.check_removed(&self.me, hello, &seen)?;
+            let peer = check_hello(&self.me, hello, peer)?;
+            if side == Side::Caller {
+                self.check_caller(&directory, hello, peer, &seen)?;
+            }
+            check_disk(hello, peer, &seen)?;
             directory.check_level(hello)?;
-            self.memory.meet(hello.node, &start);
-        }
+            self.memory.meet(hello.node, &start_of(hello));
+            self.learn_attributes(&directory, hello)
+        };
         self.memory.keep().await;
-        let name = Some(&hello.name).filter(|name| is_sound(name)).cloned().unwrap_or_default();
-        Ok(Met { client_urls: sound_urls(&hello.client_urls), level: hello.level, name })
+        self.attributes.persist().await;
+        for (node, attributes) in learned {
+            let _ = self.inbox.send(FromPeer::Attributes(node, attributes)).await;
+        }
+        Ok(Met { level: hello.level, cluster_id: hello.cluster_id })
     }
-}
 
-impl Me {
-    pub(crate) fn hello(&self, to: u64) -> Hello {
+    /// Refuses a caller from another cluster that has the same token and member names. Any one proof is enough: the stored cluster id, a
+    /// known disk, the listed address, or being the process that answered at that address.
+    fn check_caller(&self, directory: &Directory, hello: &Hello, peer: &Peer, seen: &DiskSeen) -> Result<(), Refusal> {
+        let has_our_id = hello.cluster_id != 0 && hello.cluster_id == directory.cluster_id();
+        let has_known_disk = hello.incarnation == seen.incarnation || hello.incarnation == peer.incarnation;
+        let is_at_its_address =
+            peer.addresses().any(|address| *address == hello.peer) || lock(&self.reached).get(&hello.node) == Some(&hello.run);
+        if has_our_id || has_known_disk || is_at_its_address {
+            return Ok(());
+        }
+        let why = format!(
+            "cluster ID mismatch: {} is listed at {}, and the caller is at {:?}. It belongs to another cluster with the same names, or the member lists differ",
+            peer.name,
+            peer.address,
+            hello.peer.chars().take(256).collect::<String>()
+        );
+        Err(Refusal { kind: Kind::Unverified { run: self.me.start.run }, why })
+    }
+
+    /// Stores the sender's attributes, and those of third members that this node lacks. Returns them.
+    fn learn_attributes(&self, directory: &Directory, hello: &Hello) -> Vec<(u64, Attributes)> {
+        let own = attributes::sanitize(&hello.name, &hello.client_urls, hello.memberships.iter().map(|held| held.uid));
+        let mut learned = BTreeMap::from([(hello.node, own)]);
+        for other in &hello.members {
+            let attributes = attributes::sanitize(&other.name, &other.client_urls, other.uids.iter().copied());
+            let is_known = self.attributes.get(other.node).is_some_and(|known| directory.is_current(other.node, &known));
+            if !is_known && directory.is_current(other.node, &attributes) {
+                learned.entry(other.node).or_insert(attributes);
+            }
+        }
+        for (&node, attributes) in &learned {
+            self.attributes.insert(node, attributes.clone(), |node| directory.peers.contains_key(&node));
+        }
+        learned.into_iter().collect()
+    }
+
+    /// This node's hello to a peer.
+    pub(super) fn hello(&self, to: u64) -> Hello {
+        let (me, directory) = (&self.me, lock(&self.directory));
+        let membership = |group: &Listed| Some(Membership { group: group.id.0, uid: group.configuration.named(&me.name)?.uid });
+        let others = self.attributes.all().into_iter().filter(|(node, attributes)| *node != to && directory.is_current(*node, attributes));
         Hello {
-            cluster: self.cluster,
-            node: self.node,
-            incarnation: self.start.incarnation,
-            boot: self.start.boot,
-            run: self.start.run,
-            log_end: self.start.log_end,
+            cluster: me.cluster,
+            node: me.node,
+            incarnation: me.start.incarnation,
+            boot: me.start.boot,
+            run: me.start.run,
+            log_end: me.start.log_end,
             version: FRAMES_VERSION,
             version_min: FRAMES_VERSION,
             to,
-            client_urls: self.client_urls.clone(),
-            peer: self.peer.clone(),
-            level: self.level,
-            name: self.started_as.clone(),
+            client_urls: me.client_urls.clone(),
+            peer: me.peer.clone(),
+            level: me.level,
+            name: me.started_as.clone(),
+            cluster_id: directory.cluster_id(),
+            memberships: directory.groups.iter().filter(|group| !group.is_blank).filter_map(membership).collect(),
+            reverse: false,
+            members: others.map(attributes::to_message).collect(),
         }
     }
+}
+
+/// The side of a connection from which a hello came.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Caller,
+    /// It answered at its listed address.
+    Callee,
 }
 
 fn start_of(hello: &Hello) -> DiskStart {
     DiskStart { incarnation: hello.incarnation, boot: hello.boot, run: hello.run, log_end: hello.log_end }
-}
-
-/// URLs that a member list can show: few, short, and without anything that a terminal would act on.
-fn sound_urls(urls: &[String]) -> Vec<String> {
-    urls.iter().take(16).filter(|url| is_sound(url)).cloned().collect()
-}
-
-fn is_sound(text: &str) -> bool {
-    text.len() <= 256 && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// Why a hello is refused, in words that say what to do.
@@ -126,24 +212,32 @@ pub(crate) enum Kind {
     OtherDisk,
     /// The caller's disk is an old copy.
     OldCopy,
+    /// The caller's data belongs to a member that was removed.
+    Removed,
+    /// The caller may be of another cluster. The refusing process names its run, so that the caller recognises it when it calls in turn.
+    Unverified { run: u64 },
 }
 
 impl Kind {
-    /// The code sent with the refusal's message; `None` where the message is enough.
-    pub(crate) fn code(self) -> Option<&'static str> {
+    /// The code sent with the refusal's message; empty where the message is enough.
+    pub(crate) fn code(self) -> String {
         match self {
-            Self::Caller => None,
-            Self::OtherDisk => Some("other-disk"),
-            Self::OldCopy => Some("old-copy"),
+            Self::Caller => String::new(),
+            Self::OtherDisk => "other-disk".into(),
+            Self::OldCopy => "old-copy".into(),
+            Self::Removed => "removed".into(),
+            Self::Unverified { run } => format!("unverified:{run}"),
         }
     }
 
     pub(crate) fn of(code: &str) -> Self {
-        [Self::OtherDisk, Self::OldCopy].into_iter().find(|kind| kind.code() == Some(code)).unwrap_or(Self::Caller)
+        let unverified = code.strip_prefix("unverified:").and_then(|run| run.parse().ok()).map(|run| Self::Unverified { run });
+        [Self::OtherDisk, Self::OldCopy, Self::Removed].into_iter().find(|kind| kind.code() == code).or(unverified).unwrap_or(Self::Caller)
     }
 }
 
-fn check_hello(me: &Me, hello: &Hello, peer: Option<&Peer>, seen: &DiskSeen) -> Result<(), Refusal> {
+/// Returns the member that a hello claims to be.
+fn check_hello<'p>(me: &Me, hello: &Hello, peer: Option<&'p Peer>) -> Result<&'p Peer, Refusal> {
     let refuse = |kind, why| Err(Refusal { kind, why });
     if hello.cluster != me.cluster {
         return refuse(
@@ -171,6 +265,11 @@ fn check_hello(me: &Me, hello: &Hello, peer: Option<&Peer>, seen: &DiskSeen) -> 
         let why = format!("the caller speaks version {} and this node version {FRAMES_VERSION}: upgrade one of them", hello.version);
         return refuse(Kind::Caller, why);
     }
+    Ok(peer)
+}
+
+fn check_disk(hello: &Hello, peer: &Peer, seen: &DiskSeen) -> Result<(), Refusal> {
+    let refuse = |kind, why| Err(Refusal { kind, why });
     let bound = if peer.incarnation != 0 { peer.incarnation } else { seen.incarnation };
     if peer.votes && bound != 0 && hello.incarnation != bound {
         return refuse(
@@ -203,11 +302,20 @@ mod tests {
             level: FEATURE_LEVEL,
             started_as: String::new(),
         };
-        let peer = Peer { node: 11, name: "n2".into(), address: String::new(), votes: true, incarnation: 0 };
+        let peer = Peer { votes: true, ..Peer::new(11, "n2", "") };
         let known = DiskSeen { incarnation: 5, boot: 3, run: 8, log_durable: 100 };
-        let start = DiskStart { incarnation: 5, boot: 4, run: 9, log_end: Some(100) };
-        let hello = Me { node: 11, start, ..me.clone() }.hello(10);
-        let answer = |hello: &Hello, peer| check_hello(&me, hello, peer, &known);
+        let hello = Hello {
+            cluster: 7,
+            node: 11,
+            to: 10,
+            incarnation: 5,
+            boot: 4,
+            run: 9,
+            log_end: Some(100),
+            version: FRAMES_VERSION,
+            ..Hello::default()
+        };
+        let answer = |hello: &Hello, peer| check_hello(&me, hello, peer).and_then(|peer| check_disk(hello, peer, &known));
         assert_eq!(answer(&hello, Some(&peer)), Ok(()));
         assert!(answer(&Hello { boot: 3, run: 8, ..hello.clone() }, Some(&peer)).is_ok(), "the same run may call again");
         let observes = Peer { votes: false, ..peer.clone() };
@@ -227,8 +335,11 @@ mod tests {
         for (hello, peer, why) in refused {
             let Refusal { kind, why: said } = answer(&hello, peer).expect_err(why);
             assert!(said.contains(why), "{said}");
-            assert_eq!(Kind::of(kind.code().unwrap_or_default()), kind);
+            assert_eq!(Kind::of(&kind.code()), kind);
         }
-        assert_eq!(sound_urls(&["http://a:1".into(), "\u{1b}[31m".into(), "x".repeat(300)]), ["http://a:1"]);
+        assert_eq!(
+            attributes::sanitize("", &["http://a:1".into(), "\u{1b}[31m".into(), "x".repeat(300)], [].into_iter()).client_urls,
+            ["http://a:1"]
+        );
     }
 }

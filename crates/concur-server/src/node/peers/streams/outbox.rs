@@ -21,7 +21,7 @@ use tokio_stream::Stream;
 
 /// Messages of each kind that may wait.
 const FRAMES_MAX: usize = 8192;
-/// Bytes of bulk that may wait; one that is larger than all of it may wait alone.
+/// Bytes of bulk that may wait behind the oldest message, which may be larger than all of it.
 const BULK_BYTES_MAX: usize = 32 << 20;
 /// About how many bytes leave in one message.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -107,7 +107,7 @@ impl Outbox {
         }
         queues.bulk_bytes += bytes.len();
         queues.bulk.push_back(bytes);
-        while queues.bulk.len() > 1 && (queues.bulk.len() > FRAMES_MAX || queues.bulk_bytes > BULK_BYTES_MAX) {
+        while queues.bulk.len() > FRAMES_MAX || queues.bulk_bytes - queues.bulk[0].len() > BULK_BYTES_MAX {
             let oldest = queues.bulk.pop_front().map_or(0, |bytes| bytes.len());
             queues.bulk_bytes -= oldest;
         }
@@ -413,6 +413,6 @@ mod tests {
         for _ in 0..5 {
             outbox.push(false, frame(BULK_BYTES_MAX / 4 + 1));
         }
-        assert_eq!(outbox.queues().bulk.len(), 3);
+        assert_eq!(outbox.queues().bulk.len(), 4, "the oldest, and what fits behind it");
     }
 }

@@ -1,0 +1,72 @@
+//! Builds a data directory inside its final place, which may be a mount point with a read-only parent.
+//!
+//! The files are made in a subdirectory and then moved up, the identity last. While that subdirectory exists, a node refuses to start there,
+//! and another restore may replace whatever the interrupted one left.
+
+use crate::node::NodeError;
+use crate::node::error::io;
+use crate::node::files::RESTORING;
+use concur_store::create_private_directory;
+use std::fs;
+use std::io::{ErrorKind, Result as IoResult};
+use std::path::{Path, PathBuf};
+
+const IDENTITY: &str = "identity";
+/// A new file system has this directory.
+const LOST_AND_FOUND: &str = "lost+found";
+
+pub(super) struct Staging {
+    root: PathBuf,
+    path: PathBuf,
+}
+
+impl Staging {
+    /// Whether a directory is missing, empty, or holds only an interrupted restore.
+    pub(super) fn is_free(root: &Path) -> Result<bool, NodeError> {
+        match entries(root) {
+            Ok(entries) => Ok(entries.is_empty() || root.join(RESTORING).is_dir() && !root.join(IDENTITY).exists()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+            Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(false),
+            Err(error) => Err(io(format!("cannot read {}", root.display()))(error)),
+        }
+    }
+
+    /// Starts in a directory that [is free](Self::is_free).
+    pub(super) fn begin(root: &Path) -> Result<Self, NodeError> {
+        let path = root.join(RESTORING);
+        let prepare = || {
+            create_private_directory(root)?;
+            // The subdirectory goes last, since it marks the others as leftovers.
+            let mut leftovers = entries(root)?;
+            leftovers.sort_by_key(|entry| *entry == path);
+            leftovers.iter().try_for_each(|entry| if entry.is_dir() { fs::remove_dir_all(entry) } else { fs::remove_file(entry) })
+        };
+        prepare().map_err(io(format!("cannot prepare {}", root.display())))?;
+        Ok(Self { root: root.to_owned(), path })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn finish(self) -> Result<(), NodeError> {
+        let sync = |directory: &Path| fs::File::open(directory)?.sync_all();
+        let move_up = || {
+            for entry in entries(&self.path)? {
+                if let Some(name) = entry.file_name().filter(|name| *name != IDENTITY) {
+                    fs::rename(&entry, self.root.join(name))?;
+                }
+            }
+            sync(&self.root)?;
+            fs::rename(self.path.join(IDENTITY), self.root.join(IDENTITY))?;
+            fs::remove_dir(&self.path)?;
+            sync(&self.root)
+        };
+        move_up().map_err(io(format!("cannot move the restored files into {}", self.root.display())))
+    }
+}
+
+fn entries(directory: &Path) -> IoResult<Vec<PathBuf>> {
+    let all: Vec<PathBuf> = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<IoResult<_>>()?;
+    Ok(all.into_iter().filter(|path| !path.ends_with(LOST_AND_FOUND)).collect())
+}
