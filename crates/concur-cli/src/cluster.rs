@@ -256,12 +256,17 @@ impl Report {
         self.group().map_or(0, |group| group.epoch)
     }
 
+    /// How many commands it has applied in its epoch.
+    fn executed(&self) -> u64 {
+        let index = || self.status.as_ref().map_or(0, |status| status.raft_applied_index);
+        self.group().map_or_else(index, |group| group.executed)
+    }
+
     /// How many commands others have applied and this member has not; `None` if it is in an earlier epoch.
     fn lag(&self, all: &[Report]) -> Option<u64> {
-        let executed = |report: &Report| report.status.as_ref().map_or(0, |status| status.raft_applied_index);
         let newest = all.iter().map(Report::epoch).max().unwrap_or(0);
-        let furthest = all.iter().filter(|report| report.epoch() == newest).map(executed).max().unwrap_or(0);
-        (self.epoch() == newest).then(|| furthest.saturating_sub(executed(self)))
+        let furthest = all.iter().filter(|report| report.epoch() == newest).map(Report::executed).max().unwrap_or(0);
+        (self.epoch() == newest).then(|| furthest.saturating_sub(self.executed()))
     }
 
     /// Its role, unless it is a voter.
@@ -304,7 +309,7 @@ impl Report {
             "leader": status.map(|status| format!("{:x}", status.leader)),
             "term": status.map(|status| status.raft_term),
             "revision": status.and_then(|status| status.header.as_ref()).map(|header| header.revision),
-            "executed": status.map(|status| status.raft_applied_index),
+            "executed": status.map(|_| self.executed()), "strategy": self.group().map(|group| &group.strategy),
             "epoch": status.map(|_| self.epoch()),
             "feature_level": self.group().map(|group| group.feature_level),
             "lag": status.and_then(|_| self.lag(all)),
@@ -337,7 +342,7 @@ fn group_value(group: &GroupStatus) -> Value {
 }
 
 fn text(reports: &[Report], wide: bool) -> String {
-    let mut table = Table::new(&["NAME", "ENDPOINT", "ROLE", "EPOCH", "TERM", "REVISION", "APPLIED", "LAG", "DISK", "ALARMS"]);
+    let mut table = Table::new(&["NAME", "ENDPOINT", "ROLE", "EPOCH", "TERM", "REVISION", "APPLIED", "LAG", "DISK", "STRATEGY", "ALARMS"]);
     for report in reports {
         let errors = report.errors();
         let alarms = if errors.is_empty() { "-".to_owned() } else { errors.join("; ") };
@@ -349,9 +354,10 @@ fn text(reports: &[Report], wide: bool) -> String {
             shown(&|_| report.epoch().to_string()),
             shown(&|status| status.raft_term.to_string()),
             shown(&|status| status.header.as_ref().map_or(0, |header| header.revision).to_string()),
-            shown(&|status| status.raft_applied_index.to_string()),
+            shown(&|_| report.executed().to_string()),
             shown(&|_| report.lag(reports).map_or("earlier epoch".into(), |lag| lag.to_string())),
             shown(&|status| size(status.db_size)),
+            report.group().map_or("-", |group| &group.strategy).to_owned(),
             alarms,
         ]);
     }

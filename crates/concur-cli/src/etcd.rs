@@ -3,7 +3,7 @@
 //! It takes etcd's flags in the forms that Go's flag package takes (`-name n1`, `--name=n1`), its `ETCD_*` variables and its file
 //! (`--config-file`, YAML, which counts alone), with etcd's defaults, and starts what `concur serve` starts. Flags that have a meaning
 //! here do what they say; the others are taken with a warning that names them, and what no etcd has is refused (`flags`). What would
-//! change the meaning of everything else, such as discovery, is refused with what to do instead.
+//! change the meaning of everything else, such as discovery through another etcd, is refused with what to do instead.
 //!
 //! `--strategy` (`ETCD_STRATEGY`, `CONCUR_STRATEGY`) is ours. Logs are lines of JSON as etcd writes them (`logs`). Beyond loopback
 //! without TLS it warns, as what starts it expects.
@@ -11,6 +11,7 @@
 //! What is not here: `etcd gateway` and `etcd grpc-proxy`.
 
 mod args;
+mod discovery;
 mod file;
 mod flags;
 mod logs;

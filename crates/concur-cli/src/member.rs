@@ -208,6 +208,8 @@ impl Strategy {
     pub(crate) fn run(self) -> Outcome {
         match self {
             Self::Switch(Switch { name, common }) => {
+                // The cluster may know strategies that this program does not.
+                let name = crate::strategies::find(&name).map_or(name, |strategy| strategy.traits.name.to_owned());
                 let done = format!("the strategy is {name}");
                 common.change(|_| Ok(Change::Switch { strategy: name }), done, None)
             }

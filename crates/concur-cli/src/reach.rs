@@ -82,6 +82,10 @@ impl ClientTls {
 
 /// The address of an endpoint: `host:port`, or `https://host:port` for TLS.
 pub(crate) fn endpoint(text: &str) -> Result<String, String> {
+    let address = concur_tls::address(text);
+    if concur_tls::unix_path(&address).is_some_and(|path| !path.is_empty()) {
+        return Ok(address);
+    }
     server(text).map(|text| concur_tls::address(&text))
 }
 

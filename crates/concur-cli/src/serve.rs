@@ -142,11 +142,12 @@ impl Serve {
         }
         let mut serving = Serving {
             data_dir: self.data_dir.clone(),
-            listen_peer: listening("--listen-peer-urls", &self.listen_peer_urls)?,
-            listen_client: listening("--listen-client-urls", &self.listen_client_urls)?,
+            listen_peer: addresses("--listen-peer-urls", &self.listen_peer_urls)?,
+            listen_client: addresses("--listen-client-urls", &self.listen_client_urls)?,
+            advertise_client: addresses("--advertise-client-urls", &self.advertise_client_urls)?,
             joins: self.initial_cluster_state == ClusterState::Existing,
             retention: self.retention()?,
-            listen_metrics: listening("--listen-metrics-urls", &self.front.listen_metrics_urls)?,
+            listen_metrics: addresses("--listen-metrics-urls", &self.front.listen_metrics_urls)?,
             auth: AuthOptions {
                 auth_token: self.auth_token.clone(),
                 token_ttl: Duration::from_secs(self.auth_token_ttl),
@@ -189,7 +190,9 @@ impl Serve {
             (None, _) => return Err(Failure::new(Exit::Usage, "which member is this node? Name it with --name")),
         };
         let advertised = addresses("--advertise-client-urls", &self.advertise_client_urls)?;
-        if let (Some(member), Some(client)) = (system.members.iter_mut().find(|m| m.name == name), advertised.into_iter().next()) {
+        if let (Some(member), Some(client)) =
+            (system.members.iter_mut().find(|m| m.name == name), advertised.into_iter().find(|address| !is_unix(address)))
+        {
             member.client = client;
         }
         Ok((system, Some(name)))
@@ -218,7 +221,7 @@ impl Serve {
     fn system_of_flags(&self) -> Outcome<System> {
         let name = self.name.clone().unwrap_or_else(|| "default".into());
         // Nobody elsewhere reaches a socket.
-        let ports = |flag, urls| listening(flag, urls).map(|all| all.into_iter().filter(|address| !is_unix(address)).collect::<Vec<_>>());
+        let ports = |flag, urls| addresses(flag, urls).map(|all| all.into_iter().filter(|address| !is_unix(address)).collect::<Vec<_>>());
         let listen_client = ports("--listen-client-urls", &self.listen_client_urls)?;
         let listen_peer = ports("--listen-peer-urls", &self.listen_peer_urls)?;
         let first = |list: &[String], default: &str| list.first().cloned().unwrap_or_else(|| default.into());
@@ -275,7 +278,14 @@ pub(crate) fn retention(revisions: bool, text: &str) -> Outcome<Retention> {
     let count = text.parse::<u64>().ok();
     Ok(match (revisions, count) {
         (_, Some(0)) => Retention::Everything,
-        (true, count) => Retention::Revisions { keep: count.and_then(|n| i64::try_from(n).ok()).ok_or_else(wrong)? },
+        (true, Some(count)) => Retention::Revisions { keep: i64::try_from(count).map_err(|_| wrong())? },
+        (true, None) => {
+            let keep = i64::try_from(go_duration(text).ok_or_else(wrong)?.as_nanos()).unwrap_or(i64::MAX);
+            tracing::warn!(
+                "--auto-compaction-retention {text} in revision mode keeps {keep} revisions, as in etcd: use periodic mode for a time"
+            );
+            if keep == 0 { Retention::Everything } else { Retention::Revisions { keep } }
+        }
         (false, Some(hours)) => Retention::Period { keep_ms: hours.saturating_mul(3_600_000) },
         (false, None) => {
             let keep = go_duration(text).ok_or_else(wrong)?;
@@ -315,7 +325,7 @@ pub(crate) fn members_of(initial_cluster: &[String]) -> Outcome<Vec<Member>> {
 /// The strategy of that name, or the one that is taken where none is named.
 pub(crate) fn decision_making_of(name: Option<&str>) -> Outcome<DecisionMaking> {
     let Some(name) = name else { return Ok(System::default().decision_making) };
-    concur::find(name).map(Into::into).ok_or_else(|| {
+    crate::strategies::find(name).map(Into::into).ok_or_else(|| {
         let names: Vec<&str> = concur::registry().iter().map(|strategy| strategy.traits.name).collect();
         Failure::new(Exit::Invalid, format!("error[C005]: no strategy is called `{name}`; there are {}", names.join(", ")))
     })
@@ -355,30 +365,22 @@ pub(crate) fn addresses(flag: &str, urls: &[String]) -> Outcome<Vec<String>> {
 /// The longest round trip that a member may seem to have.
 const DISTANCE_MAX: Duration = Duration::from_secs(1);
 
-/// What the address of a Unix socket begins with.
-const UNIX: &str = "unix:";
-
-/// Addresses to listen on: ports, or Unix sockets as etcd writes them, `unix://PATH`, and `unixs://PATH` with TLS.
-pub(crate) fn listening(flag: &str, urls: &[String]) -> Outcome<Vec<String>> {
-    let one = |url: &String| match url.split_once("://") {
-        Some(("unix" | "unixs", "")) => {
-            Err(Failure::new(Exit::Usage, format!("{flag}: this names no socket: `{url}`. Write unix:///PATH")))
-        }
-        Some(("unix", path)) => Ok(format!("{UNIX}{path}")),
-        Some(("unixs", path)) => Ok(format!("{}{UNIX}{path}", concur_tls::HTTPS)),
-        _ => address(flag, url),
-    };
-    urls.iter().filter(|url| !url.is_empty()).map(one).collect()
-}
-
 /// Whether an address is that of a Unix socket.
 pub(crate) fn is_unix(address: &str) -> bool {
-    concur_tls::host_port(address).starts_with(UNIX)
+    concur_tls::unix_path(address).is_some()
 }
 
-/// The address that a URL names: `host:port`, with `https://` before it where it is reached by TLS.
+/// The address that a URL names: `host:port`, or `unix:PATH` for `unix://PATH` and `unixs://PATH`, with
+/// `https://` before it where it is reached by TLS.
 fn address(flag: &str, url: &str) -> Outcome<String> {
     let address = concur_tls::address(url);
+    match url.split_once("://") {
+        Some(("unix" | "unixs", "")) => {
+            return Err(Failure::new(Exit::Usage, format!("{flag}: this names no socket: `{url}`. Write unix:///PATH")));
+        }
+        Some(("unix" | "unixs", _)) => return Ok(address),
+        _ => {}
+    }
     match concur_tls::host_port(url).rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
             // By TLS a host is reached under the name that its certificate has.
@@ -488,6 +490,6 @@ mod tests {
         }
         assert_eq!(retention(true, "1000").ok(), Some(Retention::Revisions { keep: 1000 }));
         assert_eq!(retention(true, "0").ok(), Some(Retention::Everything));
-        assert_eq!(retention(true, "5m").ok(), None);
+        assert_eq!(retention(true, "5m").ok(), Some(Retention::Revisions { keep: 300_000_000_000 }));
     }
 }

@@ -86,10 +86,10 @@ pub(crate) struct Founder {
     strategy: Option<String>,
 }
 
-// At which revision a store of etcd's goes on.
+// At which revision the store goes on.
 #[derive(Debug, Args)]
 pub(crate) struct Raised {
-    /// Raise the revision of an etcd snapshot by this number, so that clients never see a revision twice
+    /// Raise the revision by this number, so that clients never see a revision twice
     #[arg(
         long,
         env = "CONCUR_BUMP_REVISION",
@@ -222,7 +222,7 @@ impl Founder {
 const AT_STAKE: &str = "\
 this makes one node a cluster of its own, without a quorum. Use it only if the quorum is lost permanently:
 - writes that the lost members acknowledged and this node never received are lost, and nobody can tell which
-- a lost member that starts again on its old data would continue the old cluster, and the two histories would diverge
+- lost members that start again on their old data and cannot reach this one may continue the old cluster: two histories
 If you can bring back a quorum, or the data directory of one lost member, do that instead: then nothing is lost. If several nodes survived,
 compare `concur status` of each, and use the one with the highest revision. Copy the data directory first";
 

@@ -129,3 +129,9 @@ fn paragraph(strategy: &Strategy, wide: bool) -> String {
     }
     text
 }
+
+/// The strategy with this name or title, in any letter case and with any separators.
+pub(crate) fn find(name: &str) -> Option<Strategy> {
+    let letters = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
+    concur::registry().iter().copied().find(|strategy| [strategy.traits.name, strategy.traits.title].map(letters).contains(&letters(name)))
+}

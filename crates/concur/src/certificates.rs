@@ -2,7 +2,7 @@
 
 use crate::Security;
 use concur_server::node::{Listeners, NodeError};
-use concur_tls::{Dialer, ServerTls, TlsError, TlsOptions, host_port, is_tls, self_signed};
+use concur_tls::{Dialer, ServerTls, TlsError, TlsOptions, host_port, is_tls, self_signed, unix_path};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,14 +14,22 @@ pub(crate) struct Tls {
 }
 
 impl Security {
-    /// Reads the files, and makes what is to be made in `directory`. Where nothing asks for TLS, no file is looked at.
+    /// Reads the files, and makes what is to be made in `directory`. Where nothing asks for TLS, no file is needed.
     pub(crate) fn open(&self, directory: &Path, client: &[String], peer: &[String], members: &[String]) -> Result<Tls, TlsError> {
         let mut peers = self.peer.clone();
         let peer = self.listener(&mut peers, "peers", "peer-", peer, directory)?;
         let mut clients = self.client.clone();
         let client = self.listener(&mut clients, "clients", "", client, directory)?;
         let dials = peer.is_some() || members.iter().any(|address| is_tls(address));
-        let dialer = if dials { Dialer::new(peers, self.rules.clone(), false)? } else { Dialer::default() };
+        // A member's address can change to https while this node runs.
+        let may_dial = peers != TlsOptions::default();
+        let dialer = match (dials || may_dial).then(|| Dialer::new(peers, self.rules.clone(), false)).transpose() {
+            Err(error) if !dials => {
+                tracing::warn!("this node cannot reach peers that change to TLS: {error}");
+                Dialer::default()
+            }
+            dialer => dialer?.unwrap_or_default(),
+        };
         if peer.is_some() && self.peer.trusted_ca_file.as_os_str().is_empty() && !self.peer.client_cert_auth {
             tracing::warn!(
                 "the peer listener accepts callers without a certificate: require one with --peer-client-cert-auth and --peer-trusted-ca-file"
@@ -64,7 +72,7 @@ impl Tls {
 fn hosts(addresses: &[String]) -> Vec<String> {
     let host = |address: &String| host_port(address).rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
     let own = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let mut hosts: Vec<String> = addresses.iter().filter_map(host).chain(own).collect();
+    let mut hosts: Vec<String> = addresses.iter().filter(|address| unix_path(address).is_none()).filter_map(host).chain(own).collect();
     hosts.sort_unstable();
     hosts.dedup();
     hosts

@@ -99,7 +99,7 @@ const EXPLANATIONS: &[Explanation] = &[
         "C017",
         "not a name",
         "Names become directories, metric labels and parts of URLs, so they are kept to letters, digits, `-`, `_` \
-       and `.`, at most 64; of members, which are often called as their machines, 253.",
+       and `.`, at most 64; of members, which are often called as their machines, 253, with `@` and `:` too.",
     ),
     e(
         "C018",
@@ -296,7 +296,8 @@ const EXPLANATIONS: &[Explanation] = &[
     e(
         "C069",
         "no such cipher suite or TLS version",
-        "Concur supports TLS 1.2 and 1.3, with their cipher suites that have authenticated encryption and forward secrecy.",
+        "Concur supports TLS 1.2 and 1.3, with their cipher suites that have authenticated encryption and forward secrecy. It \
+       ignores the other suites that etcd knows, with a warning.",
     ),
     e(
         "C070",

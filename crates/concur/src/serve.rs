@@ -27,6 +27,12 @@ pub struct Serving {
     pub listen_peer: Vec<String>,
     /// The addresses on which it listens for clients; if empty, its own in the member list, if that has one.
     pub listen_client: Vec<String>,
+    /// The addresses that member lists show for its clients; if empty, its own in the member list.
+    pub advertise_client: Vec<String>,
+    /// The name that member lists show for it, if the system names it by its address.
+    pub display_name: Option<String>,
+    /// Whether it first removes all other members from its data, as [`offline::force_new_cluster`] does. Acknowledged writes may be lost.
+    pub force_new_cluster: bool,
     /// Whether it joins a running cluster, whose members the system lists. A node with data continues with its own cluster either way.
     pub joins: bool,
     /// Whether the system's members and token count for the first start alone, as etcd's `--initial-cluster` does. If the data directory
@@ -107,8 +113,15 @@ impl System {
         let wires = Wires::Streams(tls.bind_peers(&peer).map_err(refused)?);
         let clients = tls.bind_clients(&client).map_err(refused)?;
         let pages = tls.bind_clients(&serving.listen_metrics).map_err(refused)?;
+        if serving.force_new_cluster {
+            for forced in offline::force_new_cluster(&options.data_dir, options.strategies)? {
+                let (members, revision) = (forced.before.members.len(), forced.revision);
+                tracing::warn!(members, revision, "forced a new cluster of this member alone: writes that it never received are lost");
+            }
+        }
         let node = Node::open_store_on_threads(options, self.limits.quota_bytes, wires, serving.group_threads.unwrap_or(1));
         let node = node.map_err(refused)?.with_clients(clients).with_pages(pages).with_reads(self.read_levels());
+        let node = node.with_advertised_clients(&serving.advertise_client).with_display_name(serving.display_name.as_deref());
         node.run_until(ready, stop).map_err(refused)
     }
 

@@ -49,7 +49,7 @@ const fn refused(name: &'static str, but: &'static str, instead: &'static str) -
     Flag { name, kind: Kind::Text, default: but, does: Does::Refused(but, instead) }
 }
 
-const NO_DISCOVERY: &str = "list the members with --initial-cluster";
+const NO_DISCOVERY: &str = "list the members with --initial-cluster, or use --discovery-srv";
 
 pub(super) const FLAGS: &[Flag] = &[
     same("config-file", ""),
@@ -89,13 +89,9 @@ pub(super) const FLAGS: &[Flag] = &[
     refused("discovery", "", NO_DISCOVERY),
     refused("discovery-token", "", NO_DISCOVERY),
     refused("discovery-endpoints", "", NO_DISCOVERY),
-    refused("discovery-srv", "", NO_DISCOVERY),
-    Flag {
-        name: "force-new-cluster",
-        kind: Kind::Bool,
-        default: "false",
-        does: Does::Refused("false", "run `concur recover`, which goes on from this member's data alone"),
-    },
+    same("discovery-srv", ""),
+    same("discovery-srv-name", ""),
+    switch("force-new-cluster", "false"),
     // Security.
     same("cert-file", ""),
     same("key-file", ""),
@@ -147,7 +143,6 @@ pub(super) const FLAGS: &[Flag] = &[
     no_switch("pre-vote"),
     nothing("discovery-fallback"),
     nothing("discovery-proxy"),
-    nothing("discovery-srv-name"),
     nothing("discovery-dial-timeout"),
     nothing("discovery-request-timeout"),
     nothing("discovery-keepalive-time"),
@@ -379,7 +374,7 @@ mod tests {
     fn what_has_no_meaning_is_named_and_what_has_another_is_refused() {
         let settings = gathered(&[("snapshot-count", "5"), ("max-wals", "1"), ("force-new-cluster", "false")], &[]).unwrap();
         assert_eq!(settings.warnings(), ["without a meaning here, and ignored: --max-wals, --snapshot-count"]);
-        assert!(gathered(&[("discovery-srv", "example.com")], &[]).unwrap_err().contains("--initial-cluster"));
+        assert!(gathered(&[("discovery-token", "abc")], &[]).unwrap_err().contains("--initial-cluster"));
         assert!(gathered(&[], &[("ETCD_AUTO_TLS", "maybe")]).unwrap_err().contains("ETCD_AUTO_TLS"));
     }
 

@@ -1,11 +1,12 @@
 //! The node that etcd's flags describe.
 
+use super::discovery;
 use super::flags::{self, Settings};
 use crate::exit::Failure;
 use crate::serve::{self, Launch};
-use concur::{AuthOptions, HttpRules, Member, Security, ServeLimits, Serving, System, TlsOptions, Version};
+use concur::{AuthOptions, HttpRules, Member, REQUEST_BYTES_MAX, Security, ServeLimits, Serving, System, TlsOptions, Version};
 use concur_core::go_duration;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The most operations that a transaction can have here.
@@ -19,13 +20,23 @@ const BCRYPT_COST: u32 = 10;
 /// What the settings start.
 pub(super) fn launch(settings: &Settings) -> Result<Launch, String> {
     let name = settings.text("name").to_owned();
-    let listen_client = listening(settings, "listen-client-urls")?;
+    let listen_client = addresses(settings, "listen-client-urls")?;
     let data_dir = match settings.text("data-dir") {
         "" => PathBuf::from(format!("{name}.etcd")),
         path => path.into(),
     };
     let has_data = data_dir.join("identity").exists();
-    let mut system = system(settings, &name, &listen_client, has_data)?;
+    let is_discovered = settings.is_given("discovery-srv");
+    let display_name = is_discovered.then(|| name.clone());
+    let (members, name) =
+        if is_discovered { discovered_members(settings, &data_dir)? } else { (listed_members(settings, &name, has_data)?, name) };
+    // Where nothing is said, where it listens tells more than etcd's default.
+    let advertise_client = if settings.is_given("advertise-client-urls") || !settings.is_given("listen-client-urls") {
+        addresses(settings, "advertise-client-urls")?
+    } else {
+        listen_client.iter().filter(|address| !serve::is_unix(address)).cloned().collect()
+    };
+    let mut system = system(settings, members, &name, &advertise_client)?;
     system.security = security(settings)?;
     let joins = match settings.text("initial-cluster-state") {
         "new" => false,
@@ -33,7 +44,7 @@ pub(super) fn launch(settings: &Settings) -> Result<Launch, String> {
         other => return Err(format!("invalid value \"{other}\" for flag -initial-cluster-state: it is new or existing")),
     };
     let mut clients = listen_client;
-    clients.extend(listening(settings, "listen-client-http-urls")?);
+    clients.extend(addresses(settings, "listen-client-http-urls")?);
     let revisions = match settings.text("auto-compaction-mode") {
         "periodic" => false,
         "revision" => true,
@@ -42,9 +53,12 @@ pub(super) fn launch(settings: &Settings) -> Result<Launch, String> {
     let retention = serve::retention(revisions, settings.text("auto-compaction-retention")).map_err(Failure::into_message)?;
     let serving = Serving {
         data_dir: Some(data_dir),
-        listen_peer: listening(settings, "listen-peer-urls")?,
+        listen_peer: addresses(settings, "listen-peer-urls")?,
         listen_client: clients,
-        listen_metrics: listening(settings, "listen-metrics-urls")?,
+        listen_metrics: addresses(settings, "listen-metrics-urls")?,
+        advertise_client,
+        display_name,
+        force_new_cluster: settings.is("force-new-cluster"),
         joins,
         described_once: true,
         retention,
@@ -67,29 +81,42 @@ pub(super) fn launch(settings: &Settings) -> Result<Launch, String> {
     Ok(Launch { system, name, serving })
 }
 
-fn system(settings: &Settings, name: &str, listen_client: &[String], has_data: bool) -> Result<System, String> {
+fn listed_members(settings: &Settings, name: &str, has_data: bool) -> Result<Vec<Member>, String> {
     let own_peer = addresses(settings, "initial-advertise-peer-urls")?;
     let mut members = serve::members_of(&settings.list("initial-cluster")).map_err(Failure::into_message)?;
     // With data, what is said of a first start need not fit any more.
     if members.is_empty() || has_data && members.iter().all(|member| member.name != name) {
         members.push(Member::new(name, own_peer.first().cloned().unwrap_or_default(), ""));
     }
+    Ok(members)
+}
+
+/// The members that DNS lists, and this one's name among them. A member with data does not ask.
+fn discovered_members(settings: &Settings, data_dir: &Path) -> Result<(Vec<Member>, String), String> {
+    if settings.is_given("initial-cluster") {
+        return Err("multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\" or \"discovery-srv\"".into());
+    }
+    match concur::offline::member_name(data_dir).map_err(|error| error.to_string())? {
+        Some(name) => Ok((listed_members(settings, &name, true)?, name)),
+        None => discovery::members(
+            settings.text("discovery-srv"),
+            settings.text("discovery-srv-name"),
+            &addresses(settings, "initial-advertise-peer-urls")?,
+        ),
+    }
+}
+
+fn system(settings: &Settings, mut members: Vec<Member>, name: &str, advertise_client: &[String]) -> Result<System, String> {
     let known = members.iter_mut().find(|member| member.name == name);
     let own = known.ok_or_else(|| format!("couldn't find local name \"{name}\" in the initial cluster configuration"))?;
-    // Where nothing is said, where it listens tells more than etcd's default.
-    let advertised = if settings.is_given("advertise-client-urls") || !settings.is_given("listen-client-urls") {
-        listening(settings, "advertise-client-urls")?
-    } else {
-        listen_client.to_vec()
-    };
-    own.client = advertised.into_iter().find(|address| !serve::is_unix(address)).unwrap_or_default();
+    own.client = advertise_client.iter().find(|address| !serve::is_unix(address)).cloned().unwrap_or_default();
     let strategy = Some(settings.text("strategy")).filter(|name| !name.is_empty());
     let decision_making = serve::decision_making_of(strategy).map_err(Failure::into_message)?;
     let mut system = System { quorum_size: members.len(), members, decision_making, insecure: true, ..System::default() };
     system.cluster_token = settings.text("initial-cluster-token").to_owned();
     system.timeouts.heartbeat = Duration::from_millis(settings.number("heartbeat-interval")?);
     system.timeouts.election = Duration::from_millis(settings.number("election-timeout")?);
-    system.limits.request_bytes_max = settings.number("max-request-bytes")?;
+    system.limits.request_bytes_max = request_bytes(settings)?;
     system.limits.quota_bytes = match settings.number::<i64>("quota-backend-bytes")? {
         0 => system.limits.quota_bytes,
         // A negative quota is none.
@@ -154,6 +181,14 @@ fn operations(settings: &Settings) -> Result<usize, String> {
     Ok(asked.min(TXN_OPS_MAX))
 }
 
+fn request_bytes(settings: &Settings) -> Result<usize, String> {
+    let asked: usize = settings.number("max-request-bytes")?;
+    if asked > REQUEST_BYTES_MAX {
+        tracing::warn!("--max-request-bytes is {asked}, and a request has at most {REQUEST_BYTES_MAX} bytes here");
+    }
+    Ok(asked.min(REQUEST_BYTES_MAX))
+}
+
 fn cost(settings: &Settings) -> Result<u32, String> {
     let asked = settings.number("bcrypt-cost")?;
     if !BCRYPT_COSTS.contains(&asked) {
@@ -182,10 +217,6 @@ fn duration(settings: &Settings, name: &'static str) -> Result<Duration, String>
         return Err(format!("invalid value \"{text}\" for flag -{name}: time: missing unit in duration \"{text}\""));
     }
     Ok(if is_below { Duration::ZERO } else { duration })
-}
-
-fn listening(settings: &Settings, name: &'static str) -> Result<Vec<String>, String> {
-    serve::listening(&format!("--{name}"), &settings.list(name)).map_err(Failure::into_message)
 }
 
 fn addresses(settings: &Settings, name: &'static str) -> Result<Vec<String>, String> {

@@ -12,6 +12,7 @@ use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
 use concur_proto::etcdserverpb::{self, maintenance_client::MaintenanceClient};
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
@@ -104,7 +105,7 @@ impl Save {
 
 /// Takes a file of etcd's as it comes, and checks it when it is whole.
 async fn write_etcd(link: &Link, mut parts: Streaming<etcdserverpb::SnapshotResponse>, path: &Path) -> Outcome<(EtcdSummary, u64)> {
-    let mut file = File::create(path).map_err(|error| cannot("write", path, &error))?;
+    let mut file = create_private(path).map_err(|error| cannot("write", path, &error))?;
     let (mut progress, mut bytes) = (Progress::start(), 0);
     loop {
         let part = tokio::time::timeout(link.timeout, parts.message()).await;
@@ -130,7 +131,7 @@ async fn write_etcd(link: &Link, mut parts: Streaming<etcdserverpb::SnapshotResp
 
 /// Takes a snapshot's parts into a file, and checks them as they come.
 async fn write_checked(link: &Link, mut parts: Streaming<SnapshotPart>, path: &Path) -> Outcome<(Summary, u64)> {
-    let file = File::create(path).map_err(|error| cannot("write", path, &error))?;
+    let file = create_private(path).map_err(|error| cannot("write", path, &error))?;
     let (sender, receiver) = sync_channel(PARTS_MAX);
     let checking = tokio::task::spawn_blocking(move || {
         let mut arriving = Arriving { parts: receiver, part: bytes::Bytes::new(), file, bytes: 0 };
@@ -240,4 +241,12 @@ fn put_in_place(temporary: &Path, file: &Path) -> Outcome {
     std::fs::rename(temporary, file).map_err(|error| cannot("give its name to", file, &error))?;
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| cannot("sync", directory, &error))
+}
+
+/// Creates a file that only its owner can read, in place of any other.
+fn create_private(path: &Path) -> std::io::Result<File> {
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    // A file that existed keeps its mode. File systems without modes refuse this.
+    let _ = file.set_permissions(std::fs::Permissions::from_mode(0o600));
+    Ok(file)
 }
