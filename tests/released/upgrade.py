@@ -4,10 +4,12 @@ acknowledged is there, each watcher hears each write once and in order, kept lea
 
 usage: upgrade.py OLD NEW [STRATEGY]     (two `concur` programs)
 
+The ids stay, no counter falls, and a member with an empty directory can rejoin afterwards.
 The first member that is replaced goes back to the old program once, while it still may. Needs etcdctl.
 """
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -27,9 +29,12 @@ members = {name: testkit.Member(name, os.path.join(scratch.name, name)) for name
 everywhere = ",".join(member.client for member in members.values())
 checks, clients = testkit.Checks(), []
 claim, until = checks.holds, testkit.wait_for
+programs, sampling = {}, threading.Lock()
 
 
 def start(name, program):
+    with sampling:
+        programs[name] = program
     members[name].start([program, "serve", "--strategy", strategy], list(members.values()))
 
 
@@ -85,6 +90,40 @@ class Load:
         return {writer.prefix: [writer.key(number) for number in range(writer.written)] for writer in self.writers}
 
 
+def status(name):
+    text = testkit.etcdctl(members[name].client, "endpoint", "status", "-w", "json", timeout=1)
+    return json.loads(text)[0]["Status"] if text else None
+
+
+def ids():
+    headers = [until(f"the status of {name}", lambda name=name: status(name))["header"] for name in members]
+    return [(header["cluster_id"], header["member_id"]) for header in headers]
+
+
+class Counters(threading.Thread):
+    """Samples each member's counters. The new program must show no less than that member ever did; the old one's may fall."""
+
+    def __init__(self):
+        super().__init__(daemon=True)
+        self.highest, self.falls, self.ends = {}, [], threading.Event()
+        self.start()
+
+    def run(self):
+        while not self.ends.wait(0.1):
+            for name in members:
+                with sampling:
+                    self.sample(name)
+
+    def sample(self, name):
+        if not members[name].is_running() or not (found := status(name)):
+            return
+        counters = {counter: found.get(counter, 0) for counter in ("raftTerm", "raftIndex", "raftAppliedIndex")}
+        for counter, value in {**counters, "revision": found["header"]["revision"]}.items():
+            highest = self.highest[name, counter] = max(value, self.highest.get((name, counter), 0))
+            if value < highest and programs[name] == new:
+                self.falls.append(f"{counter} of {name}: {value} after {highest}")
+
+
 def feature_levels():
     """The feature level that each member reports. The first release has none."""
     status = subprocess.run([new, "status", "--endpoints", everywhere, "-o", "json"], capture_output=True, text=True).stdout
@@ -120,6 +159,7 @@ try:
     for member in members.values():
         member.wait_until_serving()
     ctl("put", "ready", "yes")
+    first_ids, counters = ids(), Counters()
     kept, left = lease(5), lease(5)
     ctl("put", "lock", "kept", f"--lease={kept}")
     keeper, watcher = Background("lease", "keep-alive", kept), Background("watch", "w/", "--prefix", "--rev=1")
@@ -153,6 +193,21 @@ try:
     claim("the watch went on", watcher.process.poll() is None, " ".join(watcher.lines[-2:]))
     until("all members hold the same", lambda: len(hashes()) == 1)
     claim("all members hold the same", len(hashes()) == 1)
+
+    counters.ends.set()
+    counters.join()
+    claim("no counter fell", not counters.falls, "; ".join(counters.falls[:3]))
+    checks.same("the ids of the cluster and its members stay", first_ids, ids())
+
+    # n2 loses its directory, and starts with the flags that it always had.
+    members["n2"].stop(signal.SIGKILL)
+    shutil.rmtree(members["n2"].data_dir)
+    start("n2", new)
+    rebuild = [new, "member", "replace", "n2", "--endpoints", members["n1"].client, "--timeout", "60s"]
+    until("n2 is rebuilt", lambda: subprocess.run(rebuild, capture_output=True).returncode == 0)
+    members["n2"].wait_until_serving()
+    until("all members hold the same after the rebuild", lambda: len(hashes()) == 1)
+    checks.same("the rebuilt member has its id", first_ids, ids())
 
     # The old program refuses a feature level that it does not know. If the level is the same, it can take its place again.
     n3 = members["n3"]

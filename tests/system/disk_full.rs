@@ -23,6 +23,8 @@ async fn a_full_disk_refuses_writes_with_a_reason_and_takes_them_again_by_itself
     cluster.spawn(0, &mut cluster.command(0).after_shell("trap '' XFSZ"));
     cluster.process(0).limit_file_size(Some(FILE_BYTES_MAX));
     cluster.put(0, "first", "1").await;
+    let granted = http::post(cluster.client(0), "/v3/lease/grant", r#"{"ID":7,"TTL":600}"#);
+    assert!(granted.contains(r#""TTL":"600""#), "{granted}");
     // A state that fits into a new file is rewritten at once, so the disk stays full only when that fails too.
     let mut acknowledged = 0;
     wait_until!(cluster, {
@@ -32,6 +34,10 @@ async fn a_full_disk_refuses_writes_with_a_reason_and_takes_them_again_by_itself
     let status = try_large_put(&cluster, "more").await.unwrap_err();
     assert!(status.message().contains("space"), "{status:?}");
     assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"), "reads are served");
+    let renewed = http::post(cluster.client(0), "/v3/lease/keepalive", r#"{"ID":7}"#);
+    assert!(renewed.contains(r#""TTL":"600""#), "{renewed}");
+    let deleted = http::post(cluster.client(0), "/v3/kv/txn", r#"{"success":[{"request_delete_range":{"key":"eA=="}}]}"#);
+    assert!(deleted.contains("succeeded"), "{deleted}");
     let health = http::get(cluster.client(0), "/health");
     assert!(health.contains("\"false\"") && health.contains("disk is full"), "{health}");
     assert!(http::get(cluster.client(0), "/health?exclude=NOSPACE").contains("\"true\""));

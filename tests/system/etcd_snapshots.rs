@@ -100,7 +100,7 @@ async fn out_again(cluster: &Cluster, revision: i64) {
     let (mut file, mut left) = (Vec::new(), None);
     while let Some(part) = parts.message().await.unwrap() {
         assert!(left.is_none_or(|left| left == part.remaining_bytes + part.blob.len() as u64 || part.blob.len() == 32), "{left:?}");
-        assert_eq!((part.version.as_str(), part.header), ("3.6.0", None));
+        assert_eq!((part.version.as_str(), part.header), ("3.7.0", None));
         left = Some(part.remaining_bytes);
         file.extend_from_slice(&part.blob);
     }

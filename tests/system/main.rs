@@ -3,6 +3,7 @@
 //! `concur-testkit` starts the processes. Most tests wait more than they compute, so `.cargo/config.toml` runs more of them at once than
 //! a small machine has cores. Ignored tests need root or fixed ports; each names the `cargo xtask` command that runs it.
 
+mod access;
 mod bench;
 mod bench_regions;
 mod client_commands;
@@ -13,10 +14,13 @@ mod demo;
 mod disk_full;
 #[cfg(target_os = "linux")]
 mod dsync;
+mod etcd_operations;
 mod etcd_snapshots;
 mod etcd_startup;
 #[cfg(target_os = "linux")]
 mod group_threads;
+mod identity;
+mod large_requests;
 mod membership;
 #[cfg(target_os = "linux")]
 mod memory_limits;

@@ -9,7 +9,7 @@ use crate::registers::{Api, Workload, own_keys, stop};
 use crate::{SHORT_TIMEOUTS, cluster, concur};
 use bytes::Bytes;
 use concur_client::{Options, Store, Watch};
-use concur_testkit::{Cluster, CommandExt, TIMEOUT, http, wait_until};
+use concur_testkit::{Cluster, CommandExt, TIMEOUT, wait_until};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -43,7 +43,7 @@ async fn replace_members_and_switch_strategies() {
         let replace = ["member", "replace", &format!("n{old}"), &format!("n{new}"), cluster.peer(new), "--client-url", cluster.client(new)];
         changes.push(change(&cluster, &workload, &replace).await);
     }
-    assert!(http::get(cluster.client(MEMBERS - 1), "/readyz").contains("this node was removed"));
+    wait_until!(cluster, cluster.log(MEMBERS - 1).contains("this node was removed"));
     for strategy in strategies[1..].iter().chain(&strategies[..1]) {
         changes.push(change(&cluster, &workload, &["strategy", "switch", strategy]).await);
     }

@@ -149,7 +149,10 @@ fn upgrade(options: &Options) -> Result<()> {
             upgrades.push(upgrade);
         }
     }
-    run_parallel(2, upgrades)
+    run_parallel(2, upgrades)?;
+    // This release builds every answer in full.
+    let unbounded = released::build_program("0458f46")?;
+    script("tests/released/large_requests.py").arg(unbounded).arg(new).run()
 }
 
 fn etcd(options: &Options) -> Result<()> {

@@ -1,0 +1,230 @@
+//! etcd's flags and replies that operators and their tools rely on.
+
+use crate::identity::member_list;
+use crate::{SHORT_TIMEOUTS, cluster, concur, etcd};
+use concur_proto::etcdserverpb as pb;
+use concur_proto::etcdserverpb::cluster_client::ClusterClient;
+use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use concur_testkit::{Cluster, CommandExt, Process, free_address, grpc, http, wait_until};
+use std::net::UdpSocket;
+use std::process::Command;
+
+const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
+
+/// The `etcd` program with a member's directory and client address.
+fn etcd_member(cluster: &Cluster, i: usize, name: &str, peer_url: &str) -> Command {
+    let (mut command, client) = (etcd(), format!("http://{}", cluster.client(i)));
+    command.args(["--name", name, "--data-dir"]).arg(cluster.data_dir(i));
+    command.args([
+        "--listen-client-urls",
+        &client,
+        "--advertise-client-urls",
+        &client,
+        "--listen-peer-urls",
+        peer_url,
+        "--initial-advertise-peer-urls",
+        peer_url,
+    ]);
+    command
+}
+
+fn start(cluster: &Cluster, i: usize, command: &mut Command) -> Process {
+    Process::start(command, &cluster.dir().join(format!("n{i}.log")))
+}
+
+fn peer_url(cluster: &Cluster, i: usize) -> String {
+    format!("http://{}", cluster.peer(i))
+}
+
+async fn status(cluster: &Cluster, i: usize) -> pb::StatusResponse {
+    let mut client = MaintenanceClient::new(grpc::channel(cluster.client(i)));
+    cluster.retry(async || client.status(pb::StatusRequest {}).await).await.into_inner()
+}
+
+#[tokio::test]
+async fn lone_member_takes_unusual_flags_and_answers_as_etcd() {
+    let cluster = cluster("flags", 1);
+    let urls = [format!("http://{}", cluster.client(0)), "http://etcd.test:2379".to_owned()];
+    let mut command = etcd_member(&cluster, 0, "core@host", &peer_url(&cluster, 0));
+    command.args(["--advertise-client-urls", &urls.join(","), "--max-request-bytes", "104857600"]);
+    command.args(["--auto-compaction-mode", "revision", "--auto-compaction-retention", "5m"]);
+    let _node = start(&cluster, 0, &mut command);
+    let member = member_list(&cluster, 0).await.members.remove(0);
+    assert_eq!((member.name.as_str(), &member.client_ur_ls[..]), ("core@host", &urls[..]));
+    for (path, field) in [("status", "dbSizeInUse"), ("hash", "hash"), ("hashkv", "hash")] {
+        let reply = http::post(cluster.client(0), &format!("/v3/maintenance/{path}"), "{}");
+        assert!(reply.contains(&format!("\"{field}\"")), "{reply}");
+    }
+    let vars = http::get(cluster.client(0), "/debug/vars");
+    assert!(vars.contains("cmdline") && !vars.contains("--name"), "{vars}");
+    let removed = ClusterClient::new(grpc::channel(cluster.client(0))).member_remove(pb::MemberRemoveRequest { id: member.id }).await;
+    assert_eq!(removed.unwrap_err().message(), "etcdserver: re-configuration failed due to not enough started members");
+}
+
+#[tokio::test]
+async fn largest_request_is_replicated() {
+    let cluster = cluster("large-request", 3).with_config("[limits]\nrequest_bytes_max = \"32 MiB\"\n").started();
+    cluster.put(1, "large", &"v".repeat((32 << 20) - 100)).await;
+    assert_eq!(cluster.get(2, "large").await.map(|value| value.len()), Some((32 << 20) - 100));
+}
+
+#[tokio::test]
+async fn term_and_index_never_fall() {
+    let mut cluster = cluster("counters", 3).with_args(&SHORT_TIMEOUTS).started();
+    let mut highest = (0, 0);
+    for strategy in concur::registry().iter().rev().take(2) {
+        for restarts in [false, true] {
+            if restarts {
+                (0..3).for_each(|i| cluster.kill(i));
+                (0..3).for_each(|i| cluster.start(i));
+            } else {
+                cluster.put(0, "a", "1").await;
+                // Titles such as `Multi-Paxos` name strategies too.
+                concur()
+                    .args(["strategy", "switch", strategy.traits.title, "--timeout", "60s", "--endpoints", cluster.client(0)])
+                    .success();
+            }
+            cluster.put(0, "a", "2").await;
+            let counters = async |i| {
+                let status = status(&cluster, i).await;
+                (status.raft_term, status.raft_index)
+            };
+            let now = counters(0).await;
+            assert!(now.0 >= highest.0 && now.1 > highest.1, "{now:?} after {highest:?}");
+            highest = now;
+            wait_until!(cluster, counters(0).await == counters(1).await && counters(1).await == counters(2).await);
+        }
+        assert!(concur().args(["status", "--endpoints", cluster.client(0)]).success().contains(strategy.traits.name));
+    }
+}
+
+#[tokio::test]
+async fn force_new_cluster_goes_on_alone_and_may_stay_set() {
+    let mut cluster = cluster("force", 3).started();
+    cluster.put(0, "kept", "yes").await;
+    let before = status(&cluster, 0).await;
+    (0..3).for_each(|i| cluster.kill(i));
+    let mut indexes = Vec::new();
+    for _ in 0..2 {
+        let mut command = etcd_member(&cluster, 0, "n0", &peer_url(&cluster, 0));
+        let _node = start(&cluster, 0, command.args(["--initial-cluster", &cluster.initial_cluster(), "--force-new-cluster"]));
+        assert_eq!(cluster.get(0, "kept").await.as_deref(), Some("yes"));
+        assert_eq!(member_list(&cluster, 0).await.members.len(), 1);
+        let after = status(&cluster, 0).await;
+        assert!(after.raft_term > before.raft_term && after.header.unwrap().cluster_id == before.header.unwrap().cluster_id);
+        indexes.push(after.raft_index);
+    }
+    assert!(indexes[1] - indexes[0] < 100, "the second start must not force another epoch: {indexes:?}");
+}
+
+/// Answers queries for `_etcd-server._tcp.cluster.test` with these ports of `localhost`, and all others with no records.
+fn serve_srv_records(ports: Vec<u16>) -> String {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut query) {
+            let mut response = query[..length].to_vec();
+            let ports = if response[12..].starts_with(b"\x0c_etcd-server\x04_tcp\x07cluster\x04test\0") { &ports[..] } else { &[] };
+            (response[2], response[7]) = (0x81, ports.len() as u8);
+            for port in ports {
+                // The question's name, SRV, IN, a TTL, 17 bytes of data, a priority and a weight.
+                response.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 60, 0, 17, 0, 0, 0, 0]);
+                response.extend([&port.to_be_bytes()[..], b"\x09localhost\0"].concat());
+            }
+            socket.send_to(&response, from).unwrap();
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn members_are_discovered_by_srv_records() {
+    let cluster = cluster("srv", 2);
+    let dns = serve_srv_records((0..2).map(|i| cluster.peer(i).rsplit(':').next().unwrap().parse().unwrap()).collect());
+    let start_member = |i: usize, dns: &str| {
+        let mut command = etcd_member(&cluster, i, &format!("infra{i}"), &peer_url(&cluster, i));
+        start(&cluster, i, command.args(["--discovery-srv", "cluster.test"]).env("CONCUR_DNS_SERVER", dns))
+    };
+    let names = async || {
+        let mut names: Vec<_> = member_list(&cluster, 0).await.members.into_iter().map(|member| member.name).collect();
+        names.sort();
+        names
+    };
+    let nodes = [0, 1].map(|i| start_member(i, &dns));
+    cluster.put(1, "a", "1").await;
+    assert_eq!(names().await, ["infra0", "infra1"]);
+    drop(nodes);
+    let _nodes = [0, 1].map(|i| start_member(i, &free_address()));
+    assert_eq!(cluster.get(0, "a").await.as_deref(), Some("1"), "members with data need no DNS");
+    assert_eq!(names().await, ["infra0", "infra1"]);
+}
+
+#[tokio::test]
+async fn peers_connect_and_join_over_unix_sockets() {
+    let cluster = cluster("unix", 2);
+    let urls = [0, 1].map(|i| format!("unix://{}", cluster.dir().join(format!("{i}.sock")).display()));
+    let _first = start(&cluster, 0, &mut etcd_member(&cluster, 0, "n0", &urls[0]));
+    let mut client = ClusterClient::new(grpc::channel(cluster.client(0)));
+    cluster.retry(async || client.member_add(pb::MemberAddRequest { peer_ur_ls: vec![urls[1].clone()], is_learner: false }).await).await;
+    let joining = ["--initial-cluster-state", "existing", "--initial-cluster", &format!("n0={},n1={}", urls[0], urls[1])];
+    let _second = start(&cluster, 1, etcd_member(&cluster, 1, "n1", &urls[1]).args(joining));
+    cluster.put(1, "a", "1").await;
+    let listed: Vec<_> = member_list(&cluster, 0).await.members.into_iter().map(|member| (member.name, member.peer_ur_ls)).collect();
+    assert_eq!(listed, [0, 1].map(|i| (format!("n{i}"), vec![urls[i].clone()])));
+}
+
+#[tokio::test]
+async fn running_members_dial_a_peer_that_changes_to_tls() {
+    let cluster = cluster("to-tls", 2);
+    let start_member = |i: usize, url: &str| {
+        let mut command = etcd_member(&cluster, i, &format!("n{i}"), url);
+        command.current_dir(CERTIFICATES).args(["--initial-cluster", &cluster.initial_cluster(), "--peer-client-cert-auth"]);
+        start(&cluster, i, command.args(["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt"]))
+    };
+    let [_first, second] = [0, 1].map(|i| start_member(i, &peer_url(&cluster, i)));
+    let secure = format!("https://{}", cluster.peer(1));
+    let request =
+        pb::MemberUpdateRequest { id: member_list(&cluster, 1).await.header.unwrap().member_id, peer_ur_ls: vec![secure.clone()] };
+    let mut client = ClusterClient::new(grpc::channel(cluster.client(1)));
+    cluster.retry(async || client.member_update(request.clone()).await).await;
+    drop(second);
+    let _second = start_member(1, &secure);
+    cluster.put(1, "a", "1").await;
+    wait_until!(cluster, cluster.log(0).lines().any(|line| line.contains(&secure) && line.contains("\"framed\"")));
+}
+
+#[tokio::test]
+async fn defragmentation_frees_what_was_just_compacted() {
+    let cluster = cluster("defrag", 1).started();
+    let mut revision = 0;
+    for _ in 0..24 {
+        revision = cluster.put(0, "same", &"v".repeat(1 << 20)).await;
+    }
+    grpc::kv_client(cluster.client(0)).compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+    MaintenanceClient::new(grpc::channel(cluster.client(0))).defragment(pb::DefragmentRequest {}).await.unwrap();
+    let bytes = status(&cluster, 0).await.db_size;
+    assert!(bytes < 12 << 20, "{bytes} bytes hold one value");
+}
+
+#[tokio::test]
+async fn own_snapshot_is_restored_in_place_with_a_raised_revision() {
+    let mut cluster = cluster("raised", 1).started();
+    let (old, file) = (cluster.put(0, "kept", "old").await, cluster.dir().file("saved"));
+    let revision = cluster.put(0, "kept", "yes").await;
+    concur().args(["snapshot", "save", &file, "--endpoints", cluster.client(0)]).success();
+    cluster.kill(0);
+    // A mount point with an interrupted restore in it.
+    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    ["lost+found", ".restoring/log", "log"].iter().for_each(|path| std::fs::create_dir_all(cluster.data_dir(0).join(path)).unwrap());
+    cluster.command(0).refused(1, &["a restore into it was interrupted"]);
+    let mut restore = concur();
+    restore.args(["snapshot", "restore", &file, "--name", "n0", "--initial-cluster", &cluster.initial_cluster()]);
+    restore.args(["--bump-revision", "1000000", "--mark-compacted", "--data-dir"]).arg(cluster.data_dir(0)).success();
+    assert!(cluster.data_dir(0).join("lost+found").exists());
+    cluster.start(0);
+    assert_eq!(cluster.get(0, "kept").await.as_deref(), Some("yes"));
+    assert_eq!(cluster.put(0, "next", "").await, revision + 1_000_001);
+    let past = grpc::kv_client(cluster.client(0)).range(pb::RangeRequest { key: "kept".into(), revision: old, ..Default::default() }).await;
+    assert!(past.unwrap_err().message().contains("compacted"));
+}
