@@ -79,12 +79,17 @@ def huge_answer() -> None:
     checks.has("the client hears that its write was applied", "the write was applied", transaction("by the new program"))
     for member in members:
         checks.has(f"{member.name} has the write", "by the new program", testkit.etcdctl(member.client, "get", "written") or "")
+    # Only now: each of those reads needs a quorum.
+    for member in members:
         member.stop()
 
 
 def mass_deletion() -> None:
     member = testkit.Member("alone", os.path.join(scratch.name, "alone"))
-    member.start([new, "serve", "--max-txn-ops", "4000"])
+    # Under this name the program takes etcd's flags.
+    etcd = os.path.join(scratch.name, "etcd")
+    os.symlink(new, etcd)
+    member.start([etcd, "--max-txn-ops", "4000"])
     member.wait_until_serving()
     for first in range(0, KEYS, 4000):
         call(member, "/v3/kv/txn", {"success": [put(f"/pods/{n:09}", "v" * 100) for n in range(first, first + 4000)]})
