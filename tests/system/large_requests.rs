@@ -1,6 +1,6 @@
 //! Answers above the size limit, and bursts of small requests. `tests/released/large_requests.py` checks the memory that they take.
 
-use crate::cluster;
+use crate::{cluster, concur};
 use concur_client::kv::{DeleteRange, RangeQuery};
 use concur_client::{Level, Options, Store};
 use concur_proto::etcdserverpb as pb;
@@ -8,7 +8,7 @@ use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::request_op::Request;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
 use concur_proto::etcdserverpb::watch_request::RequestUnion;
-use concur_testkit::grpc;
+use concur_testkit::{CommandExt, grpc};
 use std::time::Duration;
 use tokio_stream::StreamExt;
 
@@ -34,6 +34,9 @@ async fn large_answers_are_streamed_or_say_whether_the_write_was_applied() {
         assert!(status.code() == tonic::Code::OutOfRange && status.message().contains(text), "{status:?}");
     }
     assert!(cluster.get(0, "written").await.is_some());
+    let txn = ["txn", "--then", "get f/ f0", "--timeout", "60s", "--endpoints", cluster.client(0)];
+    concur().args(txn).refused(3, &["nothing was written"]);
+    concur().args(txn).args(["--then", "put written 2"]).refused(2, &["the write was applied"]);
     let by_value = pb::RangeRequest { sort_target: pb::range_request::SortTarget::Value as i32, ..prefix() };
     assert_eq!(kv.range(by_value).await.unwrap_err().code(), tonic::Code::OutOfRange);
     let chunks = kv.range_stream(prefix()).await.unwrap().into_inner();

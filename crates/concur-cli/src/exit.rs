@@ -10,7 +10,7 @@ pub(crate) enum Exit {
     Ok = 0,
     /// The command failed.
     Failure = 1,
-    /// No server answered, or it is unknown whether a write was applied.
+    /// No server answered, or a write has no answer and may have been applied.
     Unreachable = 2,
     /// The input is invalid.
     Invalid = 3,

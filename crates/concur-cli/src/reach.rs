@@ -177,6 +177,8 @@ impl Reach {
     }
 }
 
+/// How the status of an applied write with an oversized answer begins.
+const APPLIED: &str = "concur: the write was applied";
 const SLOW: &str = "the server did not answer within --timeout";
 const NEXT: &str = "Check that the cluster runs, or name its members with --endpoints";
 
@@ -270,6 +272,8 @@ impl Link {
     pub(crate) async fn failure(&self, asked: Asked, status: &Status) -> Failure {
         match meaning(status.code()) {
             Exit::Unreachable => self.silence(asked, status).await,
+            // The input was valid, and only the answer is missing: the same code as for any write without an answer.
+            Exit::Invalid if status.message().starts_with(APPLIED) => Failure::new(Exit::Unreachable, status.message()),
             exit => Failure::new(exit, status.message()),
         }
     }

@@ -51,7 +51,12 @@ impl fmt::Display for Oversized {
             Some(false) => " (failure branch)",
             None => "",
         };
-        write!(f, "the write was applied{branch} and the store is at revision {}, but the answer is too large to return", self.revision)?;
+        write!(f, "the write was applied{branch}")?;
+        // A store that is ordered per key has no revision.
+        if self.revision != Revision(0) {
+            write!(f, " and the store is at revision {}", self.revision)?;
+        }
+        write!(f, ", but the answer is too large to return")?;
         write!(f, " (limit {limit} MiB, less for a retry in a session): do not repeat the write")
     }
 }
@@ -110,5 +115,17 @@ impl Budget {
     /// Adds whole records. Returns whether they may be read.
     pub(crate) fn charge_records<'a>(&mut self, mut versions: impl Iterator<Item = &'a Version>) -> bool {
         !self.is_exceeded() && versions.all(|version| self.charge(version.size_bytes() as usize))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn store_without_revisions_names_none() {
+        let text = |revision| Oversized { applied: true, succeeded: None, revision: Revision(revision) }.to_string();
+        assert!(text(7).starts_with("the write was applied and the store is at revision 7, but"));
+        assert!(text(0).starts_with("the write was applied, but"));
     }
 }
