@@ -3,9 +3,10 @@
 //! The disk is a limit of how large the node's files may become, which needs no rights and is lifted while it runs. What is written
 //! to the log fits, its segments being small; what the state engine writes does not.
 
-use crate::cluster;
-use concur_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use concur_testkit::grpc::kv_client;
+use crate::{cluster, concur};
+use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use concur_proto::etcdserverpb::{DefragmentRequest, DeleteRangeRequest, PutRequest};
+use concur_testkit::grpc::{channel, kv_client};
 use concur_testkit::{Cluster, CommandExt, http, wait_until};
 
 const FILE_BYTES_MAX: u64 = 6 << 20;
@@ -42,9 +43,19 @@ async fn a_full_disk_refuses_writes_with_a_reason_and_takes_them_again_by_itself
     assert!(health.contains("\"false\"") && health.contains("disk is full"), "{health}");
     assert!(http::get(cluster.client(0), "/health?exclude=NOSPACE").contains("\"true\""));
     let delete = DeleteRangeRequest { key: "v0".into(), ..DeleteRangeRequest::default() };
-    kv_client(cluster.client(0)).delete_range(delete).await.expect("deletions are accepted");
+    let revision =
+        kv_client(cluster.client(0)).delete_range(delete).await.expect("deletions are accepted").into_inner().header.unwrap().revision;
+    for format in ["concur", "etcd"] {
+        let file = cluster.dir().join(format);
+        concur().args(["snapshot", "save", "--format", format, "--timeout", "60s", "--endpoints", cluster.client(0)]).arg(&file).success();
+        assert_eq!(concur().args(["snapshot", "status"]).arg(&file).json()["revision"], revision, "{format}");
+    }
+    let mut maintenance = MaintenanceClient::new(channel(cluster.client(0)));
+    let status = maintenance.defragment(DefragmentRequest {}).await.unwrap_err();
+    assert!(status.message().contains("no space for a second copy"), "{status:?}");
 
     cluster.process(0).limit_file_size(None);
+    maintenance.defragment(DefragmentRequest {}).await.expect("there is room for a new file");
     cluster.put(0, "later", "2").await;
     wait_until!(cluster, http::get(cluster.client(0), "/health").contains("\"true\""));
     cluster.kill(0);

@@ -148,7 +148,11 @@ fn head(identity: Identity, response: &watch::Response) -> WatchResponse {
         Kind::Created => WatchResponse { created: true, ..head },
         Kind::NotCreated(why) => WatchResponse { created: true, canceled: true, cancel_reason: errors::not_watched(why), ..head },
         Kind::Cancelled => WatchResponse { canceled: true, ..head },
-        Kind::Aborted(why) => WatchResponse { canceled: true, cancel_reason: format!("concur: {why}"), ..head },
+        Kind::Aborted(why) => {
+            // etcd's Go client drops the reason of a watch that was already created.
+            tracing::warn!("a watch is cancelled: {why}");
+            WatchResponse { canceled: true, cancel_reason: format!("concur: {why}"), ..head }
+        }
         Kind::Compacted(oldest) => WatchResponse { canceled: true, compact_revision: oldest.0, ..head },
         Kind::Changes { more, .. } => WatchResponse { fragment: *more, ..head },
     }

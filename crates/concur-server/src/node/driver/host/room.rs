@@ -9,10 +9,12 @@
 //! again at once, and the start of an epoch with it.
 
 use super::state::{Host, PAUSE};
+use crate::handle::DefragmentError;
 use crate::node::driver::exchange::{Fullness, Notice};
 use crate::node::error::NodeError;
 use concur_store::engine::{EngineCommand, EngineError};
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 
 /// How often the node checks a full disk for room.
 const LOOK: Duration = Duration::from_millis(250);
@@ -62,11 +64,11 @@ impl Host {
         if error.full {
             tracing::error!("{error}; changes stay in memory and in the log, and the state is written again once the disk has space");
             self.engine_failed = Some("the state engine waits for room on the disk".into());
-            self.room.anew_at = Some(Instant::now());
+            (self.room.anew_at, self.room.is_stalled) = (Some(Instant::now()), true);
             self.set_full(self.room.log_full, true);
         } else {
             tracing::error!("{error}; writes are refused and reads are served. Check the disk, then restart this node");
-            (self.engine_failed, self.room.anew_at) = (Some(error.to_string()), None);
+            (self.engine_failed, self.room.anew_at, self.room.is_stalled) = (Some(error.to_string()), None, false);
         }
         self.show_fullness();
     }
@@ -138,17 +140,31 @@ impl Host {
         Ok(())
     }
 
+    /// Defragments a stalled engine: it tries a new file without a pause, unless it is trying already.
+    pub(super) fn rewrite_now(&mut self, reply: oneshot::Sender<Result<(), DefragmentError>>) {
+        self.room.anew_at = self.room.anew_at.map(|_| Instant::now());
+        self.upkeep.awaiting_rewrite.push(reply);
+    }
+
     /// The engine has tried to write a new file.
     pub(super) fn engine_rewritten(&mut self, result: Result<(), EngineError>) {
+        let answer = result.clone().map_err(|error| if error.full { DefragmentError::NoSpace } else { DefragmentError::Stopped });
+        for reply in self.upkeep.awaiting_rewrite.drain(..) {
+            let _ = reply.send(answer);
+        }
         match result {
             _ if self.parts.behind.lock().has_failed() => {}
             Ok(()) => {
                 tracing::info!("the state engine was written again and is complete");
                 (self.engine_failed, self.room.pause, self.room.stalled_bytes) = (None, PAUSE, 0);
+                self.room.is_stalled = false;
                 self.show_fullness();
             }
             Err(error) if error.full => {
-                tracing::warn!("the disk has too little space to write the state engine again: {error}");
+                tracing::warn!(
+                    "the disk has too little space to write the state engine again: {error}. Free space on this file system, or delete \
+                     and compact keys and then restart this node"
+                );
                 self.room.anew_at = Some(Instant::now() + self.room.pause);
                 self.room.pause = (2 * self.room.pause).min(PAUSE_MAX);
             }

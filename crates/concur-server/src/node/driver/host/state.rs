@@ -114,6 +114,8 @@ pub(crate) struct Room {
     /// Whether the log, and whether the engine, is out of room.
     pub(crate) log_full: bool,
     pub(crate) engine_full: bool,
+    /// The engine waits for room for a new file, and has not failed otherwise.
+    pub(crate) is_stalled: bool,
     /// The node released its reserve and has yet to restore it.
     pub(crate) reserve_used: bool,
     pub(crate) look_at: Instant,
@@ -134,6 +136,7 @@ impl Room {
         Self {
             log_full,
             engine_full,
+            is_stalled: false,
             reserve_used,
             look_at: now,
             anew_at: None,
@@ -156,6 +159,8 @@ pub(crate) struct Upkeep {
     pub(crate) waiting: BTreeMap<u64, (GroupId, Wanted)>,
     /// Callers that asked for a defragmentation while one was running. They share its result.
     pub(crate) joined: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
+    /// Callers that asked for a defragmentation while the engine was stalled.
+    pub(crate) awaiting_rewrite: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
 }
 
 impl Upkeep {

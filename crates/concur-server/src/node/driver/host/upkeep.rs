@@ -23,6 +23,9 @@ impl Host {
     pub(super) fn ask_engine(&mut self, group: GroupId, wanted: Wanted) {
         let number = self.upkeep.next;
         let command = match wanted {
+            // A stalled engine can be read: it keeps in memory what its file lacks.
+            Wanted::Kept(..) if self.room.is_stalled => EngineCommand::Tell(number),
+            Wanted::Compacted(reply) if self.room.is_stalled => return self.rewrite_now(reply),
             _ if self.engine_failed.is_some() => return self.give_up(group, wanted),
             // Defragmentation moves data before it frees any, so the engine would run out of room.
             Wanted::Compacted(reply) if self.parts.dir.free_bytes().is_ok_and(|free| free < COMPACTION_BYTES) => {
