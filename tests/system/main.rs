@@ -25,6 +25,7 @@ mod membership;
 #[cfg(target_os = "linux")]
 mod memory_limits;
 mod monitoring;
+mod namespaces;
 mod partitions;
 mod peer_connections;
 mod recovery;

@@ -107,5 +107,5 @@ fn bad_openings_end_the_connection() {
     assert_eq!(answer(&[1, 1, 0, 0, 0, 255]), "", "a malformed hello");
     assert_eq!(answer(&[1, 9, 0, 0, 0]), "", "a hello that never ends");
     assert_eq!(answer(&[3, 0, 0, 0, 0]), "", "an envelope before the hello");
-    assert!(answer(&[1, 2, 0, 0, 0, 8, 7]).contains("the caller is of cluster 0000000000000007"));
+    assert!(answer(&[1, 2, 0, 0, 0, 8, 7]).contains("belongs to another cluster than n0"));
 }

@@ -158,19 +158,21 @@ struct Report {
     status: Result<pb::StatusResponse, String>,
     /// The status of its groups, if it has the native API.
     native: Option<StatusReply>,
+    /// What is wrong in its namespaces.
+    namespace_errors: Vec<String>,
 }
 
 /// The longest timeout for the status of one member.
-const MEMBER_TIME_MAX: Duration = Duration::from_secs(2);
+pub(crate) const MEMBER_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Status {
     pub(crate) fn run(self) -> Outcome {
         wait(async {
             let mut members = self.reach.connect().await?.members().await?;
             find_addresses(&self.reach, &mut members).await;
-            let mut asked = Vec::new();
+            let (mut asked, ids) = (Vec::new(), members.iter().map(|member| member.id).collect::<Vec<_>>());
             for member in members {
-                asked.push(tokio::spawn(report(self.reach.clone(), member)));
+                asked.push(tokio::spawn(report(self.reach.clone(), member, ids.clone())));
             }
             let mut reports = Vec::new();
             for report in asked {
@@ -199,7 +201,7 @@ async fn find_addresses(reach: &Reach, members: &mut [pb::Member]) {
     }
 }
 
-async fn report(mut reach: Reach, member: pb::Member) -> Report {
+async fn report(mut reach: Reach, member: pb::Member, ids: Vec<u64>) -> Report {
     reach.timeout = reach.timeout.min(MEMBER_TIME_MAX);
     let endpoint = member.client_ur_ls.first().map(|url| concur_tls::address(url)).unwrap_or_default();
     let (status, native) = match reach.connect_to(&endpoint).await {
@@ -207,7 +209,21 @@ async fn report(mut reach: Reach, member: pb::Member) -> Report {
         Ok(link) => (status(&link).await, native(&link).await),
         Err(failure) => (Err(failure.into_message()), None),
     };
-    Report { member, endpoint, status, native }
+    let mut namespace_errors: Vec<_> =
+        native.iter().flat_map(|native| &native.groups).flat_map(|group| namespace_errors(group, &ids)).collect();
+    // The etcd API has reported these already.
+    let reported = status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
+    reported.for_each(|(_, alarm)| namespace_errors.retain(|error| *error != format!("{alarm} in namespace default")));
+    Report { member, endpoint, status, native, namespace_errors }
+}
+
+/// The alarms of a namespace, and its unreachable voters that have no line of their own.
+fn namespace_errors(group: &GroupStatus, listed: &[u64]) -> Vec<String> {
+    let namespace = &group.namespace;
+    let is_lost = |member: &&MemberStatus| member.role == "voter" && !member.heard && !listed.contains(&member.node);
+    let lost = group.members.iter().filter(|member| group.role == "voter" && is_lost(member));
+    let lost = lost.map(|member| format!("voter {} of namespace {namespace} is unreachable", member.name));
+    group.alarms.iter().map(|alarm| format!("{alarm} in namespace {namespace}")).chain(lost).collect()
 }
 
 async fn status(link: &Link) -> Result<pb::StatusResponse, String> {
@@ -216,7 +232,7 @@ async fn status(link: &Link) -> Result<pb::StatusResponse, String> {
     Ok(answer.map_err(|_| "no answer within --timeout")?.map_err(|status| status.message().to_owned())?.into_inner())
 }
 
-async fn native(link: &Link) -> Option<StatusReply> {
+pub(crate) async fn native(link: &Link) -> Option<StatusReply> {
     let mut client = client!(ConcurClient, link);
     let answer = tokio::time::timeout(link.timeout, client.status(StatusRequest {})).await;
     Some(answer.ok()?.ok()?.into_inner())
@@ -240,7 +256,7 @@ fn verdict(reports: &[Report]) -> Outcome {
 impl Report {
     fn errors(&self) -> Vec<String> {
         match &self.status {
-            Ok(status) => status.errors.iter().map(|error| error.trim().to_owned()).collect(),
+            Ok(status) => status.errors.iter().chain(&self.namespace_errors).map(|error| error.trim().to_owned()).collect(),
             Err(error) => vec![format!("unreachable: {error}")],
         }
     }
@@ -338,6 +354,7 @@ fn group_value(group: &GroupStatus) -> Value {
         "executed": group.executed,
         "revision": group.revision,
         "feature_level": group.feature_level,
+        "alarms": group.alarms,
     })
 }
 

@@ -19,6 +19,7 @@ mod kv;
 mod lab;
 mod lease;
 mod logs;
+mod maintenance;
 #[cfg(test)]
 mod manual;
 mod member;
@@ -70,6 +71,9 @@ enum Command {
     Txn(txn::Txn),
     #[command(subcommand)]
     Lease(lease::Lease),
+    Compact(maintenance::Compact),
+    #[command(subcommand)]
+    Alarm(maintenance::Alarm),
     Members(cluster::Members),
     #[command(subcommand)]
     Member(member::Member),
@@ -108,6 +112,8 @@ impl Command {
             Self::Watch(command) => command.run(),
             Self::Txn(command) => command.run(),
             Self::Lease(command) => command.run(),
+            Self::Compact(command) => command.run(),
+            Self::Alarm(command) => command.run(),
             Self::Members(command) => command.run(),
             Self::Member(command) => command.run(),
             Self::Strategy(command) => command.run(),

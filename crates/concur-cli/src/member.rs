@@ -3,6 +3,10 @@
 //! The command sends the change to the member that it reaches, which proposes a reconfiguration entry. The entry ends one epoch and begins the
 //! next. The command prints the new epoch, and how long that member paused between the two. A new member is a learner at first. The voters
 //! promote it in a second epoch once it has caught up, and the command waits for that.
+//!
+//! Each namespace has its own members. Without `--namespace`, a command about a member covers several of them (`coverage.rs`).
+
+mod coverage;
 
 use crate::exit::{Exit, Failure, Outcome, Tone, say};
 use crate::output::Output;
@@ -12,6 +16,7 @@ use concur_core::Wire;
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome as Decided, Role};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ChangeRequest, GroupStatus, StatusRequest};
+use coverage::{Coverage, Step};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -49,7 +54,7 @@ pub(crate) enum Strategy {
 /// The flags of every change.
 #[derive(Debug, Args)]
 struct Common {
-    /// The namespace [default: default]
+    /// Change only this namespace [default: all of the member's; `default` for weights, leaders and strategies]
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
@@ -176,29 +181,32 @@ impl Member {
     pub(crate) fn run(self) -> Outcome {
         match self {
             Self::Add(add) => add.run(),
-            Self::Remove(Remove { name, common }) => {
-                common.change(|now| Ok(Change::Remove { id: now.find(&name)?.id }), format!("{name} is removed"), None)
-            }
+            Self::Remove(Remove { name, common }) => common.change(
+                Coverage::Removal(&name),
+                |now| Ok(Change::Remove { id: now.find(&name)?.id }),
+                format!("{name} is removed"),
+                None,
+            ),
             Self::Replace(replace) => replace.run(),
             Self::Promote(Promote { name, common }) => {
                 let change = |now: &Now| Ok(Change::Promote { id: now.find(&name)?.id, incarnation: 0 });
-                common.change(change, format!("{name} votes"), None)
+                common.change(Coverage::Learner(&name), change, format!("{name} votes"), None)
             }
             Self::Weigh(Weigh { name, weight, common }) => {
                 let change = |now: &Now| Ok(Change::Weigh { id: now.find(&name)?.id, weight });
-                common.change(change, format!("the vote of {name} has the weight {weight}"), None)
+                common.change(Coverage::One, change, format!("the vote of {name} has the weight {weight}"), None)
             }
             Self::MoveLeader(MoveLeader { name, common }) => {
-                common.change(|now| Ok(Change::Lead { id: now.find(&name)?.id }), format!("{name} leads"), None)
+                common.change(Coverage::One, |now| Ok(Change::Lead { id: now.find(&name)?.id }), format!("{name} leads"), None)
             }
             Self::Move(Move { name, peer_url, client_url, common }) => {
                 let done = format!("{name} is reached at {peer_url}");
                 let change = |now: &Now| {
                     let member = now.find(&name)?;
-                    let client = client_url.unwrap_or_else(|| member.client.clone());
-                    Ok(Change::Move { id: member.id, peer: peer_url, client })
+                    let client = client_url.clone().unwrap_or_else(|| member.client.clone());
+                    Ok(Change::Move { id: member.id, peer: peer_url.clone(), client })
                 };
-                common.change(change, done, None)
+                common.change(Coverage::Member(&name), change, done, None)
             }
         }
     }
@@ -211,7 +219,7 @@ impl Strategy {
                 // The cluster may know strategies that this program does not.
                 let name = crate::strategies::find(&name).map_or(name, |strategy| strategy.traits.name.to_owned());
                 let done = format!("the strategy is {name}");
-                common.change(|_| Ok(Change::Switch { strategy: name }), done, None)
+                common.change(Coverage::One, |_| Ok(Change::Switch { strategy: name.clone() }), done, None)
             }
         }
     }
@@ -222,13 +230,13 @@ impl Add {
         let Self { name, peer_url, place, observer, waiting, common } = self;
         let newcomer = place.newcomer(&name, peer_url);
         let awaited = (waiting.wait && !observer).then(|| Awaited { name: name.clone(), gone: None, time_max: waiting.wait_time });
-        let change = |_: &Now| Ok(Change::Add { newcomer, votes: !observer });
+        let change = |_: &Now| Ok(Change::Add { newcomer: newcomer.clone(), votes: !observer });
         let done = match (observer, awaited.is_some()) {
             (true, _) => format!("{name} is a learner (observer)"),
             (false, true) => format!("{name} votes"),
             (false, false) => format!("{name} is a member, and votes once it has caught up"),
         };
-        common.change(change, done, awaited)
+        common.change(Coverage::Addition { newcomer: &newcomer, votes: !observer }, change, done, awaited)
     }
 }
 
@@ -247,12 +255,13 @@ impl Replace {
         let awaited = waiting.wait.then_some(Awaited { name: who, gone, time_max: waiting.wait_time });
         let change = |now: &Now| {
             let id = now.find(&name)?.id;
-            Ok(match newcomer {
+            Ok(match newcomer.clone() {
                 Some(newcomer) => Change::Replace { id, newcomer },
                 None => Change::Rebuild { id },
             })
         };
-        common.change(change, done, awaited)
+        let coverage = newcomer.as_ref().map_or(Coverage::Member(&name), |newcomer| Coverage::Replacement(&name, newcomer));
+        common.change(coverage, change, done, awaited)
     }
 }
 
@@ -277,6 +286,13 @@ struct Now {
 }
 
 impl Now {
+    fn of(group: GroupStatus) -> Outcome<Self> {
+        let configuration = Configuration::from_bytes(&group.configuration);
+        let configuration =
+            configuration.map_err(|_| Failure::new(Exit::Failure, "the member does not report its membership: upgrade it"))?;
+        Ok(Self { group, configuration })
+    }
+
     fn find(&self, name: &str) -> Outcome<&concur_peers::Member> {
         let by_id = || {
             let status = self.group.members.iter().find(|member| format!("{:x}", member.node) == name)?;
@@ -307,27 +323,106 @@ impl Now {
     }
 }
 
+/// One namespace, and the members to ask about it.
+struct Target {
+    namespace: String,
+    reach: Reach,
+}
+
+/// The result of a change in one namespace.
+struct Changed {
+    target: Target,
+    link: Link,
+    decided: Configuration,
+    pause: Option<Duration>,
+}
+
 impl Common {
-    /// Proposes a change, and prints its result.
-    fn change(self, change: impl FnOnce(&Now) -> Outcome<Change>, done: String, awaited: Option<Awaited>) -> Outcome {
+    /// Proposes a change in every namespace that it covers, and prints the results.
+    fn change(self, coverage: Coverage<'_>, change: impl Fn(&Now) -> Outcome<Change>, done: String, awaited: Option<Awaited>) -> Outcome {
         wait(async move {
-            let (link, before) = self.participant().await?;
-            let mut decided = decide(&link, &self.namespace, change(&before)?).await?;
-            let (mut pause, mut link) = self.settled(link, decided.epoch.0).await;
-            if let Some(awaited) = &awaited {
-                (decided, pause, link) = self.awaited(link, decided, awaited).await?;
+            let steps = match self.namespace.as_str() {
+                "" => coverage.plan(&self.reach, &change).await?,
+                namespace => {
+                    let target = Target { namespace: namespace.into(), reach: self.reach.clone() };
+                    // A script may follow a command without `--namespace` by one for each further namespace.
+                    let is_made = namespace != "default" && coverage.is_made(&target.participant().await?.1);
+                    vec![(target, if is_made { Step::Await } else { Step::Propose })]
+                }
+            };
+            // All changes come before any waiting: a node joins only once no namespace counts on its old disk.
+            let mut all: Vec<Changed> = Vec::new();
+            for (target, step) in steps {
+                let namespace = target.namespace.clone();
+                all.push(target.propose(step, &change).await.inspect_err(|_| note_unfinished(&all, &namespace))?);
             }
-            let value = json!({
-                "namespace": if self.namespace.is_empty() { "default" } else { &self.namespace },
-                "done": done,
-                "epoch": decided.epoch.0,
-                "pause_ms": pause.map(|pause| pause.as_secs_f64() * 1e3),
-                "asked": link.endpoint,
-                "strategy": decided.strategy,
-                "members": decided.members.iter().map(member_value).collect::<Vec<_>>(),
-            });
-            self.output.show(&value, |wide| text(&done, &decided, pause, wide))
+            if let Some(awaited) = &awaited {
+                note_waiting(&all, &awaited.name);
+                let (began, mut told) = (Instant::now(), String::new());
+                for Changed { target, link, decided, pause } in &mut all {
+                    (*decided, *pause, *link) = target.awaited(link.clone(), decided, awaited, began, &mut told).await?;
+                }
+            }
+            let mut value = all.last().map_or(Value::Null, |last| last.value(&done));
+            value["namespaces"] = all.iter().map(|changed| changed.value(&done)).collect();
+            self.output.show(&value, |wide| all.iter().map(|changed| changed.text(&done, all.len() > 1, wide)).collect())
         })
+    }
+}
+
+fn note_unfinished(changed: &[Changed], failed: &str) {
+    if !changed.is_empty() {
+        let changed: Vec<&str> = changed.iter().map(|changed| changed.target.namespace.as_str()).collect();
+        say(Tone::Note, &format!("changed in {}, but not in {failed}: run the command again to finish", changed.join(", ")));
+    }
+}
+
+fn note_waiting(all: &[Changed], name: &str) {
+    let epoch = all.last().map_or(0, |last| last.decided.epoch.0);
+    let has_default = all.iter().any(|changed| changed.target.namespace == "default");
+    let restart = if has_default { "" } else { " If it runs without this namespace, restart it." };
+    let note = format!(
+        "epoch {epoch}: {name} is a member and does not vote yet. If it does not run, start it (concur serve --name {name} \
+         --initial-cluster-state existing …).{restart} Waiting until it has caught up; Ctrl-C stops the waiting, not the change"
+    );
+    say(Tone::Note, &note);
+}
+
+impl Changed {
+    fn value(&self, done: &str) -> Value {
+        json!({
+            "namespace": self.target.namespace,
+            "done": done,
+            "epoch": self.decided.epoch.0,
+            "pause_ms": self.pause.map(|pause| pause.as_secs_f64() * 1e3),
+            "asked": self.link.endpoint,
+            "strategy": self.decided.strategy,
+            "members": self.decided.members.iter().map(member_value).collect::<Vec<_>>(),
+        })
+    }
+
+    fn text(&self, done: &str, is_one_of_several: bool, wide: bool) -> String {
+        let Self { target: Target { namespace, .. }, decided, pause, .. } = self;
+        let pause = pause.map_or("pause not measured".into(), |pause| format!("{:.1} ms pause", pause.as_secs_f64() * 1e3));
+        let namespace = if is_one_of_several || namespace != "default" { format!("   namespace {namespace}") } else { String::new() };
+        let mut text = format!("{done}   epoch {}   {pause}{namespace}\n", decided.epoch.0);
+        if wide {
+            let members: Vec<String> = decided.members.iter().map(|member| format!("{} ({})", member.name, member.role.word())).collect();
+            text += &format!("{}: {}\n", decided.strategy, members.join(", "));
+        }
+        text
+    }
+}
+
+impl Target {
+    async fn propose(self, step: Step, change: &impl Fn(&Now) -> Outcome<Change>) -> Outcome<Changed> {
+        let (link, before) = self.participant().await?;
+        let decided = match step {
+            Step::Propose => decide(&link, &self.namespace, change(&before)?).await?,
+            Step::Await => before.configuration,
+        };
+        let (pause, link) = self.settled(link, decided.epoch.0).await;
+        Ok(Changed { target: self, link, decided, pause })
     }
 
     /// Waits until the member that proposed the change reaches the epoch; returns how long it paused.
@@ -345,17 +440,15 @@ impl Common {
     }
 
     /// Waits until a new member votes. If the member that is asked leaves meanwhile, the command asks another.
-    async fn awaited(&self, link: Link, decided: Configuration, awaited: &Awaited) -> Outcome<(Configuration, Option<Duration>, Link)> {
+    async fn awaited(
+        &self,
+        mut link: Link,
+        decided: &Configuration,
+        awaited: &Awaited,
+        began: Instant,
+        told: &mut String,
+    ) -> Outcome<(Configuration, Option<Duration>, Link)> {
         let Awaited { name, time_max, .. } = awaited;
-        say(
-            Tone::Note,
-            &format!(
-                "epoch {}: {name} is a member and does not vote yet. If it does not run, start it (concur serve --name {name} \
-                 --initial-cluster-state existing …). Waiting until it has caught up; Ctrl-C stops the waiting, not the change",
-                decided.epoch.0
-            ),
-        );
-        let (began, mut link, mut told) = (Instant::now(), link, String::new());
         let mut known: Vec<String> = self.reach.endpoints();
         loop {
             match now(&link, &self.namespace).await {
@@ -371,7 +464,7 @@ impl Common {
                     // A removed member learns nothing new.
                     let stuck = !takes_part(&now);
                     known.extend(now.group.members.iter().map(|member| member.client.clone()).filter(|client| !client.is_empty()));
-                    tell(&now, name, &mut told);
+                    tell(&now, name, told);
                     if stuck {
                         link = self.another(&known).await.unwrap_or(link);
                     }
@@ -381,7 +474,10 @@ impl Common {
             if time_max.is_some_and(|time_max| began.elapsed() > time_max) {
                 return Err(Failure::new(
                     Exit::Unreachable,
-                    format!("{name} does not vote yet. The change goes on, and it votes once it has caught up: see `concur members`"),
+                    format!(
+                        "{name} does not vote yet. The change goes on, and it votes once it has caught up: see `concur members --namespace {}`",
+                        self.namespace
+                    ),
                 ));
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
@@ -433,17 +529,14 @@ fn takes_part(now: &Now) -> bool {
 
 /// The status of a namespace, from this member.
 async fn now(link: &Link, namespace: &str) -> Outcome<Now> {
-    let name = if namespace.is_empty() { "default" } else { namespace };
     let mut client = client!(ConcurClient, link);
     let reply = link.answer(Asked::Read, client.status(StatusRequest {})).await?;
     let node = reply.name;
-    let group = reply.groups.into_iter().find(|group| group.namespace == name);
+    let group = reply.groups.into_iter().find(|group| group.namespace == namespace);
     let group = group.ok_or_else(|| {
-        Failure::new(Exit::Invalid, format!("{node} has no namespace `{name}`: name a member that has it with --endpoints"))
+        Failure::new(Exit::Invalid, format!("{node} has no namespace `{namespace}`: name a member that has it with --endpoints"))
     })?;
-    let configuration = Configuration::from_bytes(&group.configuration);
-    let configuration = configuration.map_err(|_| Failure::new(Exit::Failure, "the member does not report its membership: upgrade it"))?;
-    Ok(Now { group, configuration })
+    Now::of(group)
 }
 
 async fn decide(link: &Link, namespace: &str, change: Change) -> Outcome<Configuration> {
@@ -480,14 +573,4 @@ fn member_value(member: &concur_peers::Member) -> Value {
         "client": member.client,
         "region": member.region,
     })
-}
-
-fn text(done: &str, decided: &Configuration, pause: Option<Duration>, wide: bool) -> String {
-    let pause = pause.map_or("pause not measured".into(), |pause| format!("{:.1} ms pause", pause.as_secs_f64() * 1e3));
-    let mut text = format!("{done}   epoch {}   {pause}\n", decided.epoch.0);
-    if wide {
-        let members: Vec<String> = decided.members.iter().map(|member| format!("{} ({})", member.name, member.role.word())).collect();
-        text += &format!("{}: {}\n", decided.strategy, members.join(", "));
-    }
-    text
 }

@@ -224,7 +224,7 @@ this makes one node a cluster of its own, without a quorum. Use it only if the q
 - writes that the lost members acknowledged and this node never received are lost, and nobody can tell which
 - lost members that start again on their old data and cannot reach this one may continue the old cluster: two histories
 If you can bring back a quorum, or the data directory of one lost member, do that instead: then nothing is lost. If several nodes survived,
-compare `concur status` of each, and use the one with the highest revision. Copy the data directory first";
+run this on a copy of each, and use the one with the highest epoch, then the highest revision. Copy the data directory first";
 
 impl Recover {
     pub(crate) fn run(self) -> Outcome {
@@ -236,7 +236,7 @@ impl Recover {
         let forced = offline::go_on_alone(&self.data_dir, concur::find).map_err(|error| failure(error.into()))?;
         let value = json!({
             "data_dir": self.data_dir.display().to_string(),
-            "namespaces": forced.iter().map(forced_value).collect::<Vec<_>>(),
+            "namespaces": forced.iter().map(|forced| forced_value(&self.data_dir, forced)).collect::<Vec<_>>(),
         });
         self.output.show(&value, |_| forced_text(&self.data_dir, &forced))
     }

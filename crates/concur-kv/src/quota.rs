@@ -2,7 +2,7 @@
 //!
 //! The quota counts every stored record and every lease, not the space on a disk, so all replicas refuse the same command. In a total order
 //! the store itself arms the alarm when a command does not fit. In an order per key it must not, because which of two independent writes
-//! fits would depend on their order; there a node that sees [`Kv::is_over_quota`] proposes the alarm.
+//! fits would depend on their order; there only a command arms it, and the server proposes none.
 //!
 //! While the alarm is armed, everything that takes space is refused: puts, transactions with puts, and new leases. Deletes and compaction
 //! free space.

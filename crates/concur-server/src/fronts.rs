@@ -23,7 +23,7 @@ use concur_core::{Freshness, StateMachine};
 use concur_proto::concur::v1::concur_server::ConcurServer;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -44,6 +44,8 @@ pub(crate) struct Fronts {
     pub(crate) pages: Listeners,
     /// By namespace, the level of native reads that name none.
     pub(crate) reads: BTreeMap<String, Freshness>,
+    /// The namespaces that any member may hold.
+    pub(crate) unrestricted: BTreeSet<String>,
     etcd: Option<Etcd>,
     etcd_namespace: Option<String>,
     /// Authenticates callers.
@@ -106,12 +108,16 @@ impl Fronts {
 
     /// Begins to listen.
     pub(crate) fn serve<M: StateMachine>(
-        self,
+        mut self,
         node: Given<'_, M>,
         listening: &mut JoinSet<()>,
         closed: watch::Receiver<bool>,
     ) -> Result<(), NodeError> {
         let Given { options, identity, name, handles, stores } = node;
+        if let Some(etcd) = &mut self.etcd {
+            let others = stores.iter().filter(|(name, _)| Some(*name) != self.etcd_namespace.as_ref());
+            etcd.other_stores = others.map(|(_, store)| store.clone()).collect();
+        }
         if let Some(etcd) = self.etcd.clone() {
             self.pages.serve(listening, Pages(etcd), listen::client_limits(options), &Arc::default(), closed.clone())?;
         }
@@ -124,6 +130,7 @@ impl Fronts {
             request_time_max: options.request_time_max,
             request_bytes_max: options.request_bytes_max,
             reads: self.reads,
+            unrestricted: self.unrestricted,
             elsewhere: options.elsewhere(|name| handles.contains_key(name)),
             namespaces: handles.into_iter().map(|(name, handle)| (name, Arc::new(handle) as Arc<dyn Namespace>)).collect(),
             stores,

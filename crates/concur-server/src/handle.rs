@@ -239,6 +239,8 @@ pub struct GroupStatus {
     pub storage_bytes: u64,
     /// See [`GroupStatus::storage_bytes`].
     pub storage_used_bytes: u64,
+    /// The kinds of the store's armed alarms.
+    pub alarms: Vec<concur_kv::AlarmKind>,
 }
 
 /// A handle to one group on one node.

@@ -29,6 +29,7 @@ pub(crate) use range::stream_range;
 use guard::Who;
 
 use crate::auth::Authority;
+use crate::etcd::alarm_name;
 use crate::etcd::errors::token_refused;
 use crate::handle::store::StoreHandle;
 use crate::handle::{GroupStatus, MemberStatus, ReadOptions, Tokened};
@@ -39,7 +40,7 @@ use concur_peers::{Change, Outcome};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_server::Concur;
 use concur_replica::{InSession, Refused, Stamp as ReplicaStamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -72,6 +73,8 @@ pub(crate) struct Served {
     pub(crate) namespaces: BTreeMap<String, Arc<dyn Namespace>>,
     /// By namespace, the level of reads that name none; `strong` where it is missing.
     pub(crate) reads: BTreeMap<String, Freshness>,
+    /// The namespaces that any member may hold.
+    pub(crate) unrestricted: BTreeSet<String>,
     /// Where watches of a namespace are asked for, if it has any.
     pub(crate) stores: BTreeMap<String, StoreHandle>,
     /// Who votes in the namespaces that are not here.
@@ -290,7 +293,7 @@ impl Concur for Native {
             groups.push(namespace.status().await.map_err(refused)?);
         }
         unify_member_ids(&mut groups, self.shared.etcd_namespace.as_deref());
-        let groups = groups.into_iter().map(wire_group).collect();
+        let groups = groups.into_iter().map(|group| wire_group(group, &self.shared.unrestricted)).collect();
         Ok(Response::new(pb::StatusReply {
             cluster: self.identity().cluster,
             node: self.identity().member,
@@ -318,7 +321,7 @@ fn unify_member_ids(groups: &mut [GroupStatus], etcd_namespace: Option<&str>) {
     }
 }
 
-fn wire_group(group: GroupStatus) -> pb::GroupStatus {
+fn wire_group(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::GroupStatus {
     // Clients name members as they are shown.
     let mut configuration = group.configuration.for_clients();
     for member in &mut configuration.members {
@@ -327,6 +330,8 @@ fn wire_group(group: GroupStatus) -> pb::GroupStatus {
         }
     }
     pb::GroupStatus {
+        unrestricted: unrestricted.contains(&group.namespace),
+        alarms: group.alarms.into_iter().map(|kind| alarm_name(kind).into()).collect(),
         namespace: group.namespace,
         strategy: group.strategy.into(),
         epoch: group.epoch,
@@ -338,6 +343,7 @@ fn wire_group(group: GroupStatus) -> pb::GroupStatus {
         voters: group.voters,
         observers: group.members.iter().filter(|member| !member.member.role.votes()).map(|member| member.node).collect(),
         feature_level: group.configuration.level,
+        removed: group.configuration.removed.iter().map(|(name, _)| name.clone()).collect(),
         configuration: configuration.to_bytes(),
         role: group.seat.into(),
         change: group.change.unwrap_or_default(),

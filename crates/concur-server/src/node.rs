@@ -19,6 +19,7 @@ pub(crate) mod ids;
 pub(crate) mod join;
 mod loader;
 mod measure;
+mod memberships;
 mod open;
 mod options;
 pub(crate) mod peers;
@@ -115,6 +116,14 @@ impl<M: StateMachine> Node<M> {
     #[must_use]
     pub fn with_reads(mut self, reads: BTreeMap<String, concur_core::Freshness>) -> Self {
         self.fronts.reads = reads;
+        self
+    }
+
+    /// Names the namespaces that are restricted neither to members nor to regions. `concur member add` adds a member to these.
+    #[cfg(feature = "serve")]
+    #[must_use]
+    pub fn with_unrestricted(mut self, namespaces: std::collections::BTreeSet<String>) -> Self {
+        self.fronts.unrestricted = namespaces;
         self
     }
 

@@ -20,7 +20,10 @@ pub use alone::{Forced, force_new_cluster, go_on_alone};
 pub use import::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use snapshot::{Held, Restored, Summary, examine, look, restore};
 
-use crate::node::NodeError;
+use crate::node::files::stored_namespaces;
+use crate::node::join::{Joined, later};
+use crate::node::{NodeError, group_id};
+use concur_core::GroupId;
 use concur_store::dir::{DataDir, DirError};
 use concur_store::engine::EngineError;
 use concur_store::snapshot::SnapshotError;
@@ -128,6 +131,14 @@ impl From<EngineError> for OfflineError {
 /// The name of the member whose data directory this is, if it is one.
 pub fn member_name(data_dir: &Path) -> Result<Option<String>, OfflineError> {
     Ok(DataDir::identity_of(data_dir)?.map(|identity| identity.name))
+}
+
+/// The name of a group's namespace, as a data directory records it; the group's id if it does not.
+pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
+    let joined = Joined::read(data_dir).ok().flatten().into_iter().flat_map(|joined| joined.groups);
+    let joined = joined.chain(later::read(data_dir).unwrap_or_default()).map(|joined| joined.namespace);
+    let mut names = stored_namespaces(data_dir).into_iter().map(|(name, _)| name).chain(joined).chain(["default".to_owned()]);
+    names.find(|name| group_id(name) == group).unwrap_or_else(|| format!("{:x}", group.0))
 }
 
 /// The revision that is `by` above another, if it leaves room to go on.

@@ -176,6 +176,8 @@ impl System {
     /// Starts every member.
     async fn start_all<M: StateMachine>(&self, open: Arc<Open<M>>) -> Result<Cluster<M>, RunError> {
         self.validate()?;
+        #[cfg(feature = "serve")]
+        let open = self.describing(open);
         let mut system = self.clone();
         let temporary = if self.data_dir.as_os_str().is_empty() { Some(Temporary::create()?) } else { None };
         if let Some(temporary) = &temporary {

@@ -12,7 +12,7 @@ use concur_server::node::{Listeners, Local, Node, NodeError, NodeOptions, Wires,
 use concur_server::offline::{self, FileOptions, Restored};
 use concur_server::serve::ServeLimits;
 use concur_tls::Dialer;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -121,6 +121,7 @@ impl System {
         }
         let node = Node::open_store_on_threads(options, self.limits.quota_bytes, wires, serving.group_threads.unwrap_or(1));
         let node = node.map_err(refused)?.with_clients(clients).with_pages(pages).with_reads(self.read_levels());
+        let node = node.with_unrestricted(self.unrestricted_namespaces());
         let node = node.with_advertised_clients(&serving.advertise_client).with_display_name(serving.display_name.as_deref());
         node.run_until(ready, stop).map_err(refused)
     }
@@ -204,7 +205,19 @@ impl System {
         options.dialer = tls.dialer.clone();
         let wires = Wires::Streams(tls.bind_peers(&peer).map_err(refused)?);
         let clients = tls.bind_clients(&client).map_err(refused)?;
-        start(Wired { name: name.to_owned(), wires, clients: Some(clients) }, options, self.read_levels(), open).await
+        start(Wired { name: name.to_owned(), wires, clients: Some(clients) }, options, self.read_levels(), self.describing(open)).await
+    }
+
+    /// Makes the nodes that `open` opens report which namespaces are unrestricted.
+    pub(crate) fn describing<M: StateMachine>(&self, open: Arc<Open<M>>) -> Arc<Open<M>> {
+        let unrestricted = self.unrestricted_namespaces();
+        Arc::new(move |options, wires| Ok(open(options, wires)?.with_unrestricted(unrestricted.clone())))
+    }
+
+    /// The namespaces that any member may hold.
+    fn unrestricted_namespaces(&self) -> BTreeSet<String> {
+        let unrestricted = self.namespaces.iter().filter(|namespace| namespace.members.is_empty() && namespace.jurisdiction.is_empty());
+        unrestricted.map(|namespace| namespace.name.clone()).chain(["default".to_owned()]).collect()
     }
 
     /// Binds every member's listeners, and gives those without addresses free ports.

@@ -76,8 +76,9 @@ pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[Restored]) 
     text
 }
 
-pub(super) fn forced_value(forced: &Forced) -> Value {
+pub(super) fn forced_value(data_dir: &Path, forced: &Forced) -> Value {
     json!({
+        "namespace": concur::offline::namespace_name(data_dir, forced.group),
         "group": format!("{:x}", forced.group.0),
         "epoch_before": forced.before.epoch.0,
         "epoch": forced.after.epoch.0,
@@ -92,7 +93,7 @@ pub(super) fn forced_value(forced: &Forced) -> Value {
 pub(super) fn forced_text(data_dir: &Path, forced: &[Forced]) -> String {
     let mut text = String::new();
     for Forced { group, before, after, revision, kept_revision } in forced {
-        let namespace = if group.0 == 0 { "default".to_owned() } else { format!("namespace {:x}", group.0) };
+        let namespace = concur::offline::namespace_name(data_dir, *group);
         let epochs = format!("epoch {} → {}", before.epoch.0, after.epoch.0);
         text += &format!("{namespace}: {epochs}, {} → {}\n", names(before), names(after));
         let from_log = if kept_revision < revision {

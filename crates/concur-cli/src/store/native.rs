@@ -4,12 +4,14 @@ use super::{Answered, Stamp};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::reach::{ANSWER_BYTES_MAX, Reach};
 use bytes::Bytes;
-use concur_client::kv::{DeleteRange, KeyValue as Pair, LeaseId, Put, RangeQuery, Revision};
+use concur_client::kv::{Alarm, Answer, Command, DeleteRange, KeyValue as Pair, KvError, LeaseId, Put, Query, RangeQuery, Revision};
 use concur_client::{Change, ClientError, Options, ReadOptions, Watch, Watching};
 use concur_core::{Freshness, ReadToken};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb::event::EventType;
 use concur_proto::mvccpb::{Event, KeyValue};
+
+const OTHER_ANSWER: ClientError = ClientError::Malformed("it belongs to another request");
 
 /// A namespace, through whichever member answers.
 #[derive(Debug, Clone)]
@@ -70,6 +72,35 @@ impl Native {
         Ok(Answered { value, stamp: self.stamp(Freshness::Strong, answer.stamp, answer.value.revision) })
     }
 
+    /// Compacts up to a revision, or up to the current one. Returns it; `None` for a namespace that is ordered per key.
+    pub(crate) async fn compact(&self, revision: Option<i64>) -> Outcome<Option<i64>> {
+        let target = match revision {
+            Some(revision) => Revision(revision),
+            None => match self.done(self.store.ask(Freshness::Strong, Query::Alarms).await).await?.value {
+                Answer::Alarms { revision, .. } => revision,
+                _ => return self.done(Err(OTHER_ANSWER)).await,
+            },
+        };
+        match self.store.execute(Command::Compact { revision: target }).await {
+            Err(ClientError::Store(KvError::OrderedPerKey)) if revision.is_none() => {
+                self.done(self.store.execute(Command::Forget).await).await.map(|_| None)
+            }
+            Err(ClientError::Store(KvError::Compacted)) if revision.is_none() => Ok(Some(target.0)),
+            answer => self.done(answer).await.map(|_| Some(target.0)),
+        }
+    }
+
+    pub(crate) async fn alarms(&self) -> Outcome<Vec<Alarm>> {
+        match self.done(self.store.ask(Freshness::Strong, Query::Alarms).await).await?.value {
+            Answer::Alarms { alarms, .. } => Ok(alarms),
+            _ => self.done(Err(OTHER_ANSWER)).await,
+        }
+    }
+
+    pub(crate) async fn disarm(&self, alarm: Alarm) -> Outcome {
+        self.done(self.store.execute(Command::AlarmDisarm { alarm }).await).await.map(drop)
+    }
+
     pub(crate) async fn watch(self, key: Bytes, range_end: Bytes, revision: u64, previous: bool) -> Outcome<Events> {
         let watch = Watch { key, range_end, revision, previous };
         let watching = self.done(self.store.watch(watch).await).await?;
@@ -83,6 +114,7 @@ impl Native {
             Err(error) => error,
         };
         let exit = match &error {
+            error if error.was_applied() => Exit::Unreachable,
             ClientError::Options(_) | ClientError::Refused(_) => Exit::Invalid,
             ClientError::Store(refused) if matches!(refused.grpc_code(), 3 | 11 | 12) => Exit::Invalid,
             ClientError::Store(_) | ClientError::Compacted { .. } | ClientError::Malformed(_) => Exit::Failure,

@@ -58,6 +58,9 @@ pub struct Membership {
     /// 0 for a founder.
     #[prost(uint64, tag = "2")]
     pub uid: u64,
+    /// The epoch in which the history that the speaker holds began.
+    #[prost(uint64, tag = "3")]
+    pub history: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAttributes {
@@ -102,6 +105,9 @@ pub struct ClusterReply {
     pub cluster: u64,
     #[prost(message, repeated, tag = "2")]
     pub groups: ::prost::alloc::vec::Vec<Group>,
+    /// The ids of the answering node's groups that do not list the caller.
+    #[prost(uint64, repeated, tag = "3")]
+    pub other_groups: ::prost::alloc::vec::Vec<u64>,
 }
 /// A group in which the caller is a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -318,6 +318,15 @@ pub struct GroupStatus {
     /// If this node leads and another voter is preferred: who, and what the hand-over waits for, in words.
     #[prost(string, tag = "18")]
     pub lead_waits: ::prost::alloc::string::String,
+    /// The kinds of the store's armed alarms: "NOSPACE", "CORRUPT".
+    #[prost(string, repeated, tag = "19")]
+    pub alarms: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether this node's configuration file describes the namespace, and restricts it neither to members nor to regions.
+    #[prost(bool, tag = "20")]
+    pub unrestricted: bool,
+    /// The names of the members that were removed last.
+    #[prost(string, repeated, tag = "21")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {

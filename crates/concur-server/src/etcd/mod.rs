@@ -93,6 +93,8 @@ impl Default for EtcdLimits {
 #[derive(Debug, Clone)]
 pub struct Etcd {
     pub(crate) store: StoreHandle,
+    /// The node's other namespaces, whose alarms `/health` reports.
+    pub(crate) other_stores: Arc<[StoreHandle]>,
     /// The ids at the start; see [`Etcd::identity`].
     identity: Identity,
     pub(crate) limits: EtcdLimits,
@@ -108,7 +110,15 @@ const SNAPSHOTS_MAX: usize = 2;
 impl Etcd {
     /// The API of a store.
     pub fn new(store: StoreHandle, identity: Identity, limits: EtcdLimits, metrics: Arc<Metrics>) -> Self {
-        Self { store, identity, limits, metrics, snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)), authority: Arc::default() }
+        Self {
+            store,
+            other_stores: Arc::new([]),
+            identity,
+            limits,
+            metrics,
+            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            authority: Arc::default(),
+        }
     }
 
     /// Sets the authority that authenticates callers.

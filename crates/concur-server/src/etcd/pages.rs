@@ -114,16 +114,28 @@ impl Asked {
 type Check = (&'static str, Result<(), String>);
 
 async fn health(etcd: &Etcd, asked: &Asked) -> Response<Body> {
-    match unhealthy(etcd, asked).await {
-        Some(reason) => {
-            etcd.metrics.health_failures.inc();
-            text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, health_json("false", &reason))
-        }
-        None => {
-            etcd.metrics.health_successes.inc();
-            text(StatusCode::OK, PLAIN, health_json("true", ""))
+    let (healthy, reason) = match unhealthy(etcd, asked).await {
+        Some(reason) => (false, reason),
+        // Anybody can fill an open namespace, which must not take a protected one out of service.
+        None => other_alarm(etcd, asked).await.map_or((true, String::new()), |alarm| (etcd.store.pulse().auth().is_enabled(), alarm)),
+    };
+    if healthy {
+        etcd.metrics.health_successes.inc();
+        text(StatusCode::OK, PLAIN, health_json("true", &reason))
+    } else {
+        etcd.metrics.health_failures.inc();
+        text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, health_json("false", &reason))
+    }
+}
+
+/// The first `NOSPACE` alarm of another namespace.
+async fn other_alarm(etcd: &Etcd, asked: &Asked) -> Option<String> {
+    for store in etcd.other_stores.iter().filter(|_| !asked.excludes("NOSPACE")) {
+        if let Some(namespace) = store.name_if_over_quota().await {
+            return Some(format!("ALARM NOSPACE in namespace {namespace}"));
         }
     }
+    None
 }
 
 /// What is wrong, in etcd's words, cheapest first.

@@ -229,6 +229,13 @@ impl StoreHandle {
         self.group.status().await.map(Status::from).map_err(|refused| self.refusal(refused))
     }
 
+    /// The namespace's name, if its `NOSPACE` alarm is armed. This does not wait for the store.
+    #[cfg(feature = "serve")]
+    pub(crate) async fn name_if_over_quota(&self) -> Option<String> {
+        let status = self.group.status().await.ok()?;
+        status.alarms.contains(&concur_kv::AlarmKind::NoSpace).then_some(status.namespace)
+    }
+
     /// Changes the membership; the reply is an encoded [`concur_peers::Outcome`].
     pub async fn change(&self, change: Change, deadline: Instant) -> Result<Bytes, Refusal> {
         self.answer(self.group.change_by(change, deadline).await)

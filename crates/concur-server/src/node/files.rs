@@ -86,6 +86,13 @@ pub(super) fn check_system(dir: &mut DataDir, options: &NodeOptions, moved: bool
     Err(NodeError::OtherSystem { path: dir.root().to_owned(), difference })
 }
 
+/// The namespaces of the recorded system, each with whether it is ordered per key.
+pub(crate) fn stored_namespaces(data_dir: &Path) -> Vec<(String, bool)> {
+    let text = std::fs::read_to_string(data_dir.join("system")).unwrap_or_default();
+    let namespaces = text.lines().filter_map(|line| line.strip_prefix("namespace ")?.split_once(": "));
+    namespaces.map(|(name, rest)| (name.to_owned(), rest.contains(", order per-key,"))).collect()
+}
+
 fn write_system(dir: &mut DataDir, text: &str) -> Result<(), NodeError> {
     let path = dir.root().join("system");
     write_whole(&path, text.as_bytes()).map_err(io(format!("cannot write {}", path.display())))?;

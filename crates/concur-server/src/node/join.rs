@@ -1,10 +1,12 @@
 //! Joining: a node without data asks the given members for the cluster's id and membership.
 //!
 //! The node stores the answer in its data directory before it acts on it, and notes that this incarnation began by joining. Such a disk
-//! never votes unless a configuration names it. After a restart the node does not ask again.
+//! never votes unless a configuration names it. After a restart the node only asks for the namespaces that it was added to since
+//! (`later.rs`).
 
 #[cfg(feature = "serve")]
 mod ask;
+pub(crate) mod later;
 
 use super::error::{NodeError, io};
 #[cfg(feature = "serve")]

@@ -4,7 +4,7 @@ use super::driver::{Behind, Clock, Group, SharedBehind, Spread, StoreTasks, Stor
 use super::error::io;
 use super::ids::{member_id, shown_cluster_id, shown_member_id};
 use super::peers::Me;
-use super::{GroupOptions, Node, NodeError, NodeOptions, Wires, engine, files, refuse_etcd};
+use super::{GroupOptions, Node, NodeError, NodeOptions, Wires, engine, files, memberships, refuse_etcd};
 use crate::Identity;
 #[cfg(feature = "serve")]
 use crate::fronts::Fronts;
@@ -39,6 +39,8 @@ impl<M: StateMachine> Node<M> {
         files::check_restored(&options.data_dir)?;
         let clock = Clock::start();
         let last_alive_ms = files::last_alive_ms(&options.data_dir).unwrap_or_else(|| clock.wall_ms());
+        #[cfg(feature = "serve")]
+        let is_restart = DataDir::identity_of(&options.data_dir)?.is_some();
         let place = options.place()?;
         let node = member_id(place.cluster, &place.name);
         let owner = Owner {
@@ -84,8 +86,16 @@ impl<M: StateMachine> Node<M> {
         let me = Me { cluster, token, name, node, start, client_urls, peer, level, started_as };
         let (mut opening, mut images, mut moved) = (Vec::new(), BTreeMap::new(), false);
         let mut stored_cluster_id = None;
-        for mut membership in options.memberships(&place)? {
-            if place.joined.is_none() {
+        let memberships = memberships::stored(&options, &place, &engine)?;
+        #[cfg(feature = "serve")]
+        let added = match wires {
+            Wires::Streams(_) if is_restart => memberships::added(&options, &place, &engine, &memberships)?,
+            _ => Vec::new(),
+        };
+        #[cfg(feature = "serve")]
+        let memberships = memberships.into_iter().chain(added);
+        for mut membership in memberships {
+            if !membership.joins {
                 // A group founded by a release without feature levels keeps its level until its members raise it.
                 membership.configuration.level = dir.identity().level;
             }
@@ -126,7 +136,7 @@ impl<M: StateMachine> Node<M> {
         }
         // A new namespace belongs to the cluster that the node has stored, whatever the description says by now.
         let new_cluster_id = stored_cluster_id.unwrap_or_else(|| options.with_addresses(place.cluster));
-        for (membership, ..) in opening.iter_mut().filter(|(_, recovered, _)| recovered.image.is_empty() && place.joined.is_none()) {
+        for (membership, ..) in opening.iter_mut().filter(|(membership, recovered, _)| recovered.image.is_empty() && !membership.joins) {
             membership.configuration.cluster_id = if membership.configuration.level >= IDENTITY_LEVEL { new_cluster_id } else { 0 };
         }
         let primary = opening.iter().map(|(membership, ..)| membership).min_by_key(|membership| membership.group.id != options.etcd_group);
@@ -134,7 +144,7 @@ impl<M: StateMachine> Node<M> {
         let basics = Arc::new(Basics { options: options.clone(), clock, me: me.clone(), last_alive_ms, state_file: dir.state_file() });
         let (mut unstarted, mut handles) = (Vec::new(), BTreeMap::new());
         for (membership, recovered, stored) in opening {
-            let settings = options.settings(&membership, &me, place.joined.is_some());
+            let settings = options.settings(&membership, &me);
             let (handle, asks) = Handle::new(options.pending_commands_max);
             handles.insert(membership.group.name.clone(), handle);
             unstarted.push(Unstarted { group: membership.group, settings, recovered, stored, asks, basics: basics.clone() });

@@ -4,7 +4,7 @@ use super::error::NodeError;
 use super::ids::{hash, member_id};
 #[cfg(feature = "serve")]
 use super::join::Asking;
-use super::join::Joined;
+use super::join::{Joined, JoinedGroup, later};
 use super::peers::Me;
 #[cfg(feature = "serve")]
 use crate::auth::AuthOptions;
@@ -213,13 +213,29 @@ impl NodeOptions {
 
     /// The groups that this node takes part in, and its number in each.
     pub(crate) fn memberships(&self, place: &Place) -> Result<Vec<Membership>, NodeError> {
-        let Some(joined) = &place.joined else {
-            let mine = self.groups.iter().filter(|group| group.quorums.voters.contains(self.me));
-            let membership = |group: &GroupOptions| Membership { me: self.me, configuration: self.founding(group), group: group.clone() };
-            return Ok(mine.map(membership).collect());
+        let joined_later = later::read(&self.data_dir)?;
+        let mut memberships = match &place.joined {
+            Some(joined) => self.memberships_in(&joined.groups, place, true)?,
+            None => {
+                let is_founded =
+                    |group: &&GroupOptions| group.quorums.voters.contains(self.me) && joined_later.iter().all(|later| later.id != group.id);
+                let membership = |group: &GroupOptions| Membership {
+                    me: self.me,
+                    configuration: self.founding(group),
+                    group: group.clone(),
+                    joins: false,
+                };
+                self.groups.iter().filter(is_founded).map(membership).collect()
+            }
         };
+        memberships.extend(self.memberships_in(&joined_later, place, true)?);
+        Ok(memberships)
+    }
+
+    /// This node's part in groups that are known by their configurations, and not from the description.
+    pub(crate) fn memberships_in(&self, groups: &[JoinedGroup], place: &Place, joins: bool) -> Result<Vec<Membership>, NodeError> {
         let mut memberships = Vec::new();
-        for told in &joined.groups {
+        for told in groups {
             let configuration = told.configuration.clone();
             let unknown =
                 || NodeError::Join { why: format!("it decides by `{}`, which this program does not know", configuration.strategy) };
@@ -234,7 +250,7 @@ impl NodeOptions {
                 volume: self.groups.first().map_or(Volume::Broadcast, |group| group.volume),
                 checkpoint_bytes: self.checkpoint_bytes,
             };
-            memberships.push(Membership { me, configuration, group });
+            memberships.push(Membership { me, configuration, group, joins });
         }
         Ok(memberships)
     }
@@ -271,8 +287,8 @@ impl NodeOptions {
         }
     }
 
-    pub(crate) fn settings(&self, membership: &Membership, me: &Me, joins: bool) -> Settings {
-        let Membership { me: id, configuration, group } = membership;
+    pub(crate) fn settings(&self, membership: &Membership, me: &Me) -> Settings {
+        let Membership { me: id, configuration, group, joins } = membership;
         let config = Config {
             group: group.id,
             epoch: configuration.epoch,
@@ -287,7 +303,7 @@ impl NodeOptions {
         Settings {
             configuration: Arc::new(configuration.clone()),
             incarnation: me.start.incarnation,
-            joins,
+            joins: *joins,
             strategies: self.strategies,
             lead: self.lead.clone(),
             absence_max: self.absence_max,
@@ -320,6 +336,8 @@ pub(crate) struct Membership {
     pub(crate) me: ReplicaId,
     pub(crate) configuration: Configuration,
     pub(crate) group: GroupOptions,
+    /// Whether this disk joined the group, and did not found it.
+    pub(crate) joins: bool,
 }
 
 /// Undecided proposals of one proposer, its peers' forwarded ones included.

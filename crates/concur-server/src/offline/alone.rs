@@ -5,7 +5,7 @@
 //! this node never saw are lost. If those members came back, they would go on with a history of their own.
 
 use super::{CACHE_BYTES, FORCED_EPOCHS, OfflineError};
-use crate::node::join::Joined;
+use crate::node::join::{Joined, later};
 use crate::node::{NodeError, check_state, last_alive_ms, note_last_alive};
 use crate::random::random_run;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ fn force(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>, skips_lone_v
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
     last_alive_ms.map_or(Ok(()), |wall_ms| note_last_alive(&dir, wall_ms))?;
-    let joins = Joined::read(dir.root())?.is_some();
+    let (has_joined, joined_later) = (Joined::read(dir.root())?.is_some(), later::read(dir.root())?);
     let (log, mut recovered) = Log::open(dir.log_disk()?, dir.log_options()).map_err(NodeError::from)?;
     dir.note_log()?;
     check_state(&dir, recovered.shortened)?;
@@ -69,10 +69,11 @@ fn force(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>, skips_lone_v
     for group in reader.groups()? {
         let Some(view) = reader.view(group)? else { continue };
         let image = view.entries()?.collect::<Result<Image, _>>()?;
-        let corrupt = |error| NodeError::Corrupt { group: format!("{:016x}", group.0), error };
+        let corrupt = |error| NodeError::Corrupt { group: super::namespace_name(data_dir, group), error };
         let before = configuration_of(&image).map_err(corrupt)?.unwrap_or_default();
         let kept_revision = revision(&image).map_err(corrupt)?;
         let records = recovered.groups.remove(&group).unwrap_or_default();
+        let joins = has_joined || joined_later.iter().any(|joined| joined.id == group);
         let survivor = Survivor { identity: dir.identity(), joins, group, strategies };
         let (image, term) = survivor.execute(image, records).map_err(corrupt)?;
         let is_lone_voter =

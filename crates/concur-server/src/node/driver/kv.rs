@@ -14,7 +14,7 @@ use crate::seldom::Seldom;
 use crate::watch::{Hub, WatchRequest};
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_kv::{AutoCompaction, Command, Kv, Retention};
+use concur_kv::{AlarmKind, AutoCompaction, Command, Kv, Retention};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::Context;
@@ -175,6 +175,8 @@ impl GroupTasks<Kv> for StoreTasks {
         let store = machine.status();
         status.revision = u64::try_from(store.revision.0).unwrap_or(0);
         status.storage_used_bytes = store.used_bytes;
+        let is_armed = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
+        status.alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_armed).collect();
         // What is applied may not be in the file yet.
         status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |file| file.len()).max(store.used_bytes);
     }

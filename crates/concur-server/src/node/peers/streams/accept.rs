@@ -164,7 +164,8 @@ impl Accepting {
     fn log_refusal(&self, hello: &Hello, why: &String) {
         let mut refused = lock(&self.refused);
         if refused.get(&hello.node) != Some(why) {
-            tracing::warn!(node = format!("{:016x}", hello.node), "a peer is refused: {why}");
+            let peer = lock(&self.shared.directory).peers.get(&hello.node).map(|peer| peer.name.clone());
+            tracing::warn!(peer, address = super::hello::stated_address(hello), "a peer is refused: {why}");
             if refused.len() >= REFUSALS_MAX {
                 refused.clear();
             }
@@ -325,6 +326,8 @@ impl PeerService for Accepting {
                 request.name, request.level
             )));
         }
-        Ok(Response::new(ClusterReply { cluster: self.shared.me.cluster, groups }))
+        let mut other_groups: Vec<u64> = lock(&self.shared.directory).groups.iter().map(|listed| listed.id.0).collect();
+        other_groups.retain(|id| groups.iter().all(|group| group.id != *id));
+        Ok(Response::new(ClusterReply { cluster: self.shared.me.cluster, groups, other_groups }))
     }
 }

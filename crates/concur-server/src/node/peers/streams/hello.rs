@@ -50,6 +50,8 @@ impl Directory {
     }
 
     /// Refuses a node whose every membership has ended. One that has just been removed may still connect and hand over.
+    ///
+    /// One membership is enough if a forced recovery ended it: the caller would continue that group's old history, whatever else it holds.
     fn check_removed(&self, me: &Me, hello: &Hello, seen: &DiskSeen) -> Result<(), Refusal> {
         let is_caller = |name: &str| member_id(me.cluster, name) == hello.node;
         let has_ended = |held: &Membership| {
@@ -61,7 +63,11 @@ impl Directory {
         let is_ours = hello.cluster == me.cluster && hello.to == me.node && hello.cluster_id == self.cluster_id();
         // Without a stored cluster id, only the disk shows that the caller is not a namesake from another cluster.
         let is_ours = is_ours && (hello.cluster_id != 0 || hello.incarnation == seen.incarnation);
-        if !is_ours || is_leaving || hello.memberships.is_empty() || !hello.memberships.iter().all(has_ended) {
+        let is_superseded = |held: &Membership| {
+            has_ended(held) && self.groups.iter().any(|group| group.id.0 == held.group && group.configuration.history.0 > held.history)
+        };
+        let has_left_all = !is_leaving && !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended);
+        if !is_ours || !(has_left_all || hello.memberships.iter().any(is_superseded)) {
             return Ok(());
         }
         let why = "the member has been permanently removed from the cluster: to add it again, delete its data directory first";
@@ -135,7 +141,7 @@ impl Shared {
             "cluster ID mismatch: {} is listed at {}, and the caller is at {:?}. It belongs to another cluster with the same names, or the member lists differ",
             peer.name,
             peer.address,
-            hello.peer.chars().take(256).collect::<String>()
+            stated_address(hello)
         );
         Err(Refusal { kind: Kind::Unverified { run: self.me.start.run }, why })
     }
@@ -160,7 +166,9 @@ impl Shared {
     /// This node's hello to a peer.
     pub(super) fn hello(&self, to: u64) -> Hello {
         let (me, directory) = (&self.me, lock(&self.directory));
-        let membership = |group: &Listed| Some(Membership { group: group.id.0, uid: group.configuration.named(&me.name)?.uid });
+        let membership = |Listed { id, configuration, .. }: &Listed| {
+            Some(Membership { group: id.0, uid: configuration.named(&me.name)?.uid, history: configuration.history.0 })
+        };
         let others = self.attributes.all().into_iter().filter(|(node, attributes)| *node != to && directory.is_current(*node, attributes));
         Hello {
             cluster: me.cluster,
@@ -190,6 +198,11 @@ pub(super) enum Side {
     Caller,
     /// It answered at its listed address.
     Callee,
+}
+
+/// The peer address that a hello states. Messages name a node by it, because `member list` does not show the ids of links.
+pub(super) fn stated_address(hello: &Hello) -> String {
+    hello.peer.chars().take(256).collect()
 }
 
 fn start_of(hello: &Hello) -> DiskStart {
@@ -240,26 +253,22 @@ impl Kind {
 fn check_hello<'p>(me: &Me, hello: &Hello, peer: Option<&'p Peer>) -> Result<&'p Peer, Refusal> {
     let refuse = |kind, why| Err(Refusal { kind, why });
     if hello.cluster != me.cluster {
-        return refuse(
-            Kind::Caller,
-            format!(
-                "this is cluster {:016x}, and the caller is of cluster {:016x}: the two have other member lists or tokens; correct the list",
-                me.cluster, hello.cluster
-            ),
+        let why = format!(
+            "the node at {:?} belongs to another cluster than {}: their member lists or tokens differ; correct the list",
+            stated_address(hello),
+            me.name
         );
+        return refuse(Kind::Caller, why);
     }
     let Some(peer) = peer else {
-        return refuse(
-            Kind::Caller,
-            format!(
-                "{:016x} is no other member of this cluster: it was removed, or the member list of one of the two is to be corrected",
-                hello.node
-            ),
+        let why = format!(
+            "the node at {:?} is no other member of this cluster: it was removed, or the member list of one of the two is to be corrected",
+            stated_address(hello)
         );
+        return refuse(Kind::Caller, why);
     };
     if hello.to != me.node {
-        let why = format!("the caller looks for node {:016x} and reached {:016x}: correct the addresses", hello.to, me.node);
-        return refuse(Kind::Caller, why);
+        return refuse(Kind::Caller, format!("{} looks for another member and reached {}: correct the addresses", peer.name, me.name));
     }
     if hello.version < FRAMES_VERSION || hello.version_min > FRAMES_VERSION {
         let why = format!("the caller speaks version {} and this node version {FRAMES_VERSION}: upgrade one of them", hello.version);
