@@ -39,6 +39,8 @@ use super::{GroupId, Log, LogOptions, Position, SPARE};
 const WINDOW_BYTES: u64 = 1 << 20;
 /// The largest size of a segment.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+/// No log reaches a higher position or run. Recovery refuses one, so that counting on from it cannot overflow.
+const COUNTER_MAX: u64 = 1 << 62;
 
 /// The content of an opened log. All of it is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -196,6 +198,9 @@ fn check_headers<D: Disk>(log: &mut Log<D>) -> Result<u64, LogError> {
         if header.segment_bytes != log.segment_bytes || header.salt != log.salt {
             return Err(LogError::damage(segment, 0, "its header is that of another log"));
         }
+        if segment > COUNTER_MAX / log.segment_bytes {
+            return Err(LogError::damage(segment, 0, "its header states an impossible number"));
+        }
         attested = attested.max(header.synced_through);
     }
     Ok(attested)
@@ -336,6 +341,11 @@ impl<'a, D: Disk> Reader<'a, D> {
             return Ok(None);
         };
         self.bytes(position, frame.disk_bytes())?;
+        // A torn write cannot explain these numbers, because the header's checksum is right.
+        if frame.run > COUNTER_MAX || !frame.synced_through.is_multiple_of(BLOCK as u64) {
+            let (segment, offset) = (position / self.segment_bytes, position % self.segment_bytes);
+            return Err(LogError::damage(segment, offset, "a frame states an impossible run or position"));
+        }
         Ok(frame.matches(seed, self.body(&frame)).then_some(frame))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::format::{FRAME_HEADER, FrameHeader, header_crc};
+use super::format::{FRAME_HEADER, FrameHeader, Seed, SegmentHeader, header_crc};
 use super::*;
 
 /// Splitmix64: good enough for tests, and the same on every machine.
@@ -464,6 +464,27 @@ fn open_refuses_foreign_and_newer_logs() {
     block[12..16].copy_from_slice(&crc.to_le_bytes());
     newer.write(0, 0, &block).expect("writes");
     assert!(matches!(Log::open(newer, options()), Err(LogError::Newer { segment: 0, found: 2, supported: 1 })));
+}
+
+/// A segment with one empty frame, whose checksums are right whatever the numbers are.
+fn forged(segment: u64, run: u64, synced_through: u64) -> MemDisk {
+    let (LogOptions { identity, salt, .. }, start) = (options(), segment.wrapping_mul(SEGMENT));
+    let (mut disk, mut blocks) = (MemDisk::default(), vec![0; 2 * BLOCK]);
+    SegmentHeader { segment, segment_bytes: SEGMENT, identity, salt, synced_through: 0 }.encode(&mut blocks[..BLOCK]);
+    FrameHeader::seal(&mut blocks[BLOCK..][..FRAME_HEADER], Seed::new(salt, segment), start + BLOCK as u64, run, synced_through, start);
+    disk.create(segment, SEGMENT).and_then(|()| disk.write(segment, 0, &blocks)).expect("writes");
+    disk
+}
+
+#[test]
+fn impossible_numbers_under_a_valid_checksum_are_damage() {
+    assert_eq!(open(forged(3, 5, 3 * SEGMENT)).0.run(), 6);
+    for segment in [0x0031_0000_0000_0002, u64::MAX / SEGMENT] {
+        assert_eq!(damage(forged(segment, 1, 0)).segment, segment);
+    }
+    for (run, synced_through) in [(u64::MAX, 0), (1, BLOCK as u64 - 1)] {
+        assert_eq!(damage(forged(0, run, synced_through)).offset, BLOCK as u64);
+    }
 }
 
 #[test]
