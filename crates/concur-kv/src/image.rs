@@ -19,6 +19,7 @@ use crate::hash::hash;
 use crate::image_key::{PLACE_KEY_BYTES, image_key, image_key_bytes, put_image_key};
 use crate::index::Version;
 use crate::load::Loading;
+use crate::record::COUNTER_MAX;
 use crate::reply::HashAnswer;
 use crate::store::{Dirty, Found, Store};
 use crate::{Config, Kv, KvError, LeaseId, Ordering, Record, Revision};
@@ -57,6 +58,15 @@ const META_FORMAT_AGREED: u8 = 2;
 const META_FORMAT_ALLOWANCE: u8 = 3;
 
 wire_enum!(Ordering { 0 => Total, 1 => PerKey });
+
+impl Meta {
+    /// Checks that the store can count on from its revisions.
+    pub(crate) fn check_revisions(&self) -> Result<(), Corrupt> {
+        let first = if self.ordering == Ordering::Total { Revision::EMPTY.0 } else { 0 };
+        let in_range = (first..=COUNTER_MAX).contains(&self.revision.0) && (0..=COUNTER_MAX).contains(&self.floor.0);
+        if in_range { Ok(()) } else { Err(Corrupt::new("image: the store's revision is out of range")) }
+    }
+}
 
 impl Wire for Meta {
     fn put(&self, out: &mut Vec<u8>) {

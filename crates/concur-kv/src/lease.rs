@@ -155,7 +155,8 @@ impl Leases {
         self.due.remove(&(terms.deadline_ms, id));
         // A proposer whose clock is behind never shortens a lease.
         terms.deadline_ms = terms.deadline_ms.max(deadline_ms);
-        terms.renewals += 1;
+        // The count is only compared for equality, and an image may hold any.
+        terms.renewals = terms.renewals.wrapping_add(1);
         self.due.insert((terms.deadline_ms, id));
         self.dirty.insert(id);
         Some(terms.ttl_s)

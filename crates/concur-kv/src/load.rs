@@ -66,6 +66,7 @@ impl Loading {
         if meta.format != META_FORMAT || meta.ordering != config.ordering {
             return Err(Corrupt::new("image: made by another kind of store"));
         }
+        meta.check_revisions()?;
         let cursor_is_sane = meta.cursor.is_none_or(|(at, _)| at > Revision::EMPTY && at <= meta.compacted);
         if meta.compacted > meta.revision || !cursor_is_sane {
             return Err(Corrupt::new("image: compacted above the store's revision"));

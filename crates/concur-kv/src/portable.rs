@@ -90,12 +90,20 @@ impl Portable {
     /// Puts an entry together. What cannot be a version, such as one without a key, is an error.
     pub fn to_image(&self) -> Result<(Bytes, Bytes), Corrupt> {
         match self {
-            Self::Auth(entry) => Ok(entry.to_image()),
+            Self::Auth(entry) => {
+                let (key, value) = entry.to_image();
+                PortableAuth::read(&key, &value)?;
+                Ok((key, value))
+            }
             Self::Lease(PortableLease { id, ttl_s, deadline_ms }) => {
                 let terms = Terms { ttl_s: *ttl_s, deadline_ms: *deadline_ms, renewals: 0 };
                 Ok((lease_key(*id), terms.to_bytes()))
             }
-            Self::Summary(summary) => Ok((Bytes::from_static(&[META]), summary.meta().to_bytes())),
+            Self::Summary(summary) => {
+                let meta = summary.meta();
+                meta.check_revisions()?;
+                Ok((Bytes::from_static(&[META]), meta.to_bytes()))
+            }
             Self::Version(PortableVersion { kv, sub, deleted }) => {
                 let put = View {
                     deleted: false,

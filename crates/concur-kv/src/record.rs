@@ -12,6 +12,10 @@ use concur_core::{wire_newtype, wire_struct};
 use std::fmt;
 use std::sync::Arc;
 
+/// The highest revision, version or other counter in an image. No store counts so far, and counting on from here cannot overflow. A
+/// restore may raise a revision to 2^62, so the limit is well above that.
+pub(crate) const COUNTER_MAX: i64 = 3 << 61;
+
 /// A revision: an empty store has revision 1, and each change adds 1. In a request, 0 means the current revision.
 ///
 /// In a namespace ordered per key it counts the changes of one key.
@@ -92,7 +96,8 @@ impl<'a> View<'a> {
         let view = parse(bytes).ok_or(Malformed { what: "record" })?;
         let sane = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
         let live = view.create.0 > 0 && view.create <= view.revision && view.version > 0;
-        if sane && (view.deleted || live) { Ok(view) } else { Err(Malformed { what: "record" }) }
+        let countable = view.revision.0.max(view.version) <= COUNTER_MAX;
+        if sane && countable && (view.deleted || live) { Ok(view) } else { Err(Malformed { what: "record" }) }
     }
 }
 

@@ -9,6 +9,7 @@
 //! A store that never had a user or role has none of these, and the image that it had before there were any.
 
 use super::{Auth, AuthRevision, Role, User};
+use crate::record::COUNTER_MAX;
 use bytes::Bytes;
 use concur_core::{Change, Corrupt, Wire, wire_struct};
 use std::collections::BTreeSet;
@@ -121,6 +122,9 @@ impl PortableAuth {
 impl Summary {
     fn of(value: &Bytes) -> Result<Self, Corrupt> {
         let summary = Self::from_bytes(value)?;
+        if summary.revision.0 > COUNTER_MAX as u64 {
+            return Err(Corrupt::new("image: the revision of users and roles is out of range"));
+        }
         if summary.format == FORMAT { Ok(summary) } else { Err(Corrupt::new("image: users and roles of another format")) }
     }
 }

@@ -126,6 +126,42 @@ fn contradictory_image_is_corrupt() {
 }
 
 #[test]
+fn counters_that_would_overflow_are_corrupt() {
+    let load = |ordering, entries: &[(&[u8], Vec<u8>)]| {
+        let mut entries = entries.iter().map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        Kv::from_image(Config { ordering, ..Config::default() }, &mut entries)
+    };
+    let varint = |number: u64| number.to_bytes().to_vec();
+    // Format, ordering, revision, compacted revision, no cursor, floor, quota, operations of a transaction, pause, no alarms.
+    let summary = |ordering: Ordering, revision: i64, floor: i64| {
+        (&b"m"[..], ((1u8, ordering, revision), (revision, false, floor), (QUOTA_BYTES, 128u64, 0u16)).to_bytes().to_vec())
+    };
+    // Flags, revision, index, create revision, version, lease, key.
+    let record = |revision, version| (&b"ka"[..], [vec![0], varint(revision), vec![0, 1], varint(version), vec![0, 1, b'a']].concat());
+    let auth = |revision| (&b"am"[..], [vec![1, 0], varint(revision), vec![0]].concat());
+    // A restore may raise a revision to 2^62.
+    for (number, loads) in [((1 << 62) + 1000, true), (i64::MAX, false), (-1, false)] {
+        let (total, per_key, plain) = (Ordering::Total, Ordering::PerKey, summary(Ordering::PerKey, 0, 0));
+        assert_eq!(load(total, &[summary(total, number, 0)]).is_ok(), loads, "revision {number}");
+        assert_eq!(load(per_key, &[summary(per_key, 0, number)]).is_ok(), loads, "floor {number}");
+        assert_eq!(load(per_key, &[record(number as u64, 1), plain.clone()]).is_ok(), loads, "key's revision {number}");
+        assert_eq!(load(per_key, &[record(1, number as u64), plain.clone()]).is_ok(), loads, "version {number}");
+        assert_eq!(load(per_key, &[auth(number as u64), plain]).is_ok(), loads, "auth revision {number}");
+
+        // An import refuses them too, instead of writing an image that does not load.
+        let Ok(Portable::Summary(empty)) = Portable::read(b"m", &summary(total, 1, 0).1.into()) else { panic!("a summary") };
+        assert_eq!(Portable::Summary(PortableSummary { revision: Revision(number), ..empty }).to_image().is_ok(), loads);
+        let auth = PortableAuth::Summary { enabled: false, revision: AuthRevision(number as u64) };
+        assert_eq!(Portable::Auth(auth).to_image().is_ok(), loads);
+    }
+
+    let lease = (&b"l\x80\0\0\0\0\0\0\x07"[..], (60i64, 60_000u64, u64::MAX).to_bytes().to_vec());
+    let mut kv = load(Ordering::Total, &[lease, summary(Ordering::Total, 1, 0)]).unwrap();
+    let renewed = kv.execute(&Command::LeaseRenew { ids: vec![LeaseId(7)] }, 0);
+    assert_eq!(renewed, Reply::LeasesRenewed { revision: Revision(1), ttls_s: vec![60] });
+}
+
+#[test]
 fn failed_load_leaves_the_store_unchanged() {
     let mut shell = Shell::new();
     shell.set("a", "1");
