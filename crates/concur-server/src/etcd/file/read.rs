@@ -326,10 +326,14 @@ fn read_alarms<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Vec<Alarm>, Fil
 
 /// Finds the revision, and of each key the versions that matter.
 fn look_through<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> Result<(), FileError> {
-    let compacted = Revision(summary.compacted);
+    let (compacted, mut previous) = (Revision(summary.compacted), None);
     for version in versions(reader)? {
         let PortableVersion { kv, sub, deleted } = version?;
         let at = (kv.mod_revision, sub);
+        // The key of a deletion has a suffix, so the order of the bucket does not rule this out.
+        if previous.replace(at) == Some(at) {
+            return Err(damaged(format!("a version and a deletion at revision {}.{sub}", at.0)));
+        }
         summary.revision = summary.revision.max(at.0.0);
         if kv.key.is_empty() {
             continue;

@@ -231,6 +231,8 @@ fn unsupported_or_inconsistent_files_are_refused() {
     assert!(refused(&[empty, (AUTH_ROLES, &[(&[0xff], &[])])]).contains("no text"));
     assert!(refused(&[(KEY, &[(&put, two), (&later, four)])]).contains("nothing at revision 3"));
     assert!(refused(&[(KEY, &[(&put, four)])]).contains("a version that cannot be at revision 2.0"));
+    let deletion = [&put[..], &[TOMBSTONE]].concat();
+    assert!(refused(&[(KEY, &[(&put, two), (&deletion, &[10, 1, b'b'])])]).contains("a version and a deletion at revision 2.0"));
     assert!(refused(&[(KEY, &[(b"short", two)])]).contains("no revision"));
     assert!(refused(&[(KEY, &[(&put, b"\xff")])]).contains("no version"));
     assert!(refused(&[empty, (LEASE, &[(&[0; 8], b"")])]).contains("a lease"));
