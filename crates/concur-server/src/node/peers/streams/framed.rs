@@ -18,7 +18,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
 /// It is as long as HTTP/2's preface and ends as HTTP/1's headers do, so a server of either answers without waiting for more.
 const PREFACE: &[u8; 24] = b"\xc0concur peer frames1\r\n\r\n";
@@ -65,15 +65,7 @@ pub(super) async fn open(mut stream: Stream, hello: Option<&[u8]>) -> io::Result
     stream.write_all(&opening).await?;
     stream.flush().await?;
     let (read, write) = tokio::io::split(stream);
-    let mut reader = Reader { socket: read, buffer: BytesMut::with_capacity(BUFFER_BYTES), partial: None, body_bytes_max: HELLO_BYTES_MAX };
-    while !reader.buffer.starts_with(PREFACE) {
-        if !PREFACE.starts_with(&reader.buffer) {
-            return Err(io::Error::new(ErrorKind::InvalidData, "the peer speaks another protocol"));
-        }
-        reader.fill().await?;
-    }
-    reader.buffer.advance(PREFACE.len());
-    Ok((reader, Writer { socket: write, frames: VecDeque::new(), written: 0 }))
+    Ok((Reader::open(read).await?, Writer { socket: write, frames: VecDeque::new(), written: 0 }))
 }
 
 fn header(tag: Tag, body: &[u8]) -> [u8; HEADER_BYTES] {
@@ -84,8 +76,8 @@ fn header(tag: Tag, body: &[u8]) -> [u8; HEADER_BYTES] {
 
 /// The receiving half. A cancelled call loses no byte.
 #[derive(Debug)]
-pub(super) struct Reader {
-    socket: ReadHalf<Stream>,
+pub(super) struct Reader<S = ReadHalf<Stream>> {
+    socket: S,
     buffer: BytesMut,
     /// The frame whose body is being read, with the body's full length.
     partial: Option<(Tag, usize, Vec<u8>)>,
@@ -93,7 +85,20 @@ pub(super) struct Reader {
     pub(super) body_bytes_max: usize,
 }
 
-impl Reader {
+impl<S: AsyncRead + Unpin> Reader<S> {
+    /// Reads the other side's preface.
+    pub(super) async fn open(socket: S) -> io::Result<Self> {
+        let mut reader = Self { socket, buffer: BytesMut::with_capacity(BUFFER_BYTES), partial: None, body_bytes_max: HELLO_BYTES_MAX };
+        while !reader.buffer.starts_with(PREFACE) {
+            if !PREFACE.starts_with(&reader.buffer) {
+                return Err(io::Error::new(ErrorKind::InvalidData, "the peer speaks another protocol"));
+            }
+            reader.fill().await?;
+        }
+        reader.buffer.advance(PREFACE.len());
+        Ok(reader)
+    }
+
     /// Waits for one frame.
     pub(super) async fn next(&mut self) -> io::Result<(Tag, Bytes)> {
         loop {
