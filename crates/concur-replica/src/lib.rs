@@ -40,6 +40,9 @@ mod epoch;
 mod execute;
 mod feed;
 mod follow;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzzing;
 mod haste;
 mod housekeep;
 mod item;

@@ -28,6 +28,9 @@ pub mod auth;
 pub mod etcd;
 #[cfg(feature = "serve")]
 mod fronts;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod handle;
 #[cfg(feature = "serve")]
 mod http_rules;

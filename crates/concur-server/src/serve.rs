@@ -23,6 +23,9 @@ mod authority;
 mod counted;
 mod divert;
 mod exchange;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzzing;
 mod gather;
 mod heads;
 mod http2;

@@ -26,6 +26,9 @@ mod dial;
 mod error;
 #[cfg(feature = "connections")]
 mod files;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzzing;
 #[cfg(feature = "connections")]
 mod inspect;
 #[cfg(feature = "connections")]

@@ -23,6 +23,8 @@ use tokio::sync::mpsc;
 pub(crate) use known::{Attributes, FromPeer, Listed, Me, Met, Peer, Told};
 use known::{INBOX_MAX, Standing, lock};
 pub use local::Local;
+#[cfg(fuzzing)]
+pub use streams::fuzzing::read_frames;
 #[cfg(feature = "serve")]
 pub(crate) use streams::connect;
 

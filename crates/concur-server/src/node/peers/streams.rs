@@ -28,6 +28,8 @@ mod attributes;
 mod dial;
 mod distance;
 mod framed;
+#[cfg(fuzzing)]
+pub(crate) mod fuzzing;
 mod hello;
 mod memory;
 mod outbox;

@@ -1,0 +1,24 @@
+//! Entry points for `tools/parser-fuzz`.
+
+use crate::item::Item;
+use crate::state::image::Image;
+use bytes::Bytes;
+use concur_core::{Corrupt, Malformed, Reader, Wire};
+
+/// An item of a batch.
+#[derive(Debug)]
+pub struct BatchItem(Item);
+
+impl Wire for BatchItem {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        Item::get(r).map(Self)
+    }
+}
+
+/// Reads the replica's entries of an image, and returns those of the state machine.
+pub fn read_image(entries: Vec<(Bytes, Bytes)>) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+    Image::read(entries).map(|(_, machine)| machine)
+}
