@@ -3,7 +3,7 @@
 use crate::gate::{fuzzer, system_tests};
 use crate::shell::{CommandExt, command, files_below, line, run_parallel, script, target};
 use crate::summary::Summary;
-use crate::{UsageError, api, defects, released, targets, tools};
+use crate::{UsageError, api, defects, parser_fuzz, released, targets, tools};
 use anyhow::{Context, Result, ensure};
 
 struct Part {
@@ -14,7 +14,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 13] = [
+const PARTS: [Part; 14] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: browser },
@@ -23,6 +23,7 @@ const PARTS: [Part; 13] = [
     Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: power },
     Part { name: "upgrade", count: Some(("rolling upgrades per release, cycling through the strategies", 6, 1)), run: upgrade },
     Part { name: "etcd", count: Some(("seconds per run of the differential fuzzer", 60, 10)), run: etcd },
+    Part { name: "fuzz", count: Some(("seconds per parser", 60, 10)), run: |options| parser_fuzz::run(options.count, first_seed(1)?) },
     Part { name: "search", count: Some(("states per partial search", 200_000, 10_000)), run: search },
     Part { name: "sweep", count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: sweep },
     Part { name: "defects", count: Some(("seeds per defect at most", 10_000, 10_000)), run: seeded_defects },

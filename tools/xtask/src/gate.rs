@@ -2,7 +2,7 @@
 
 use crate::shell::{CommandExt, command, line, repository_files, root, run_parallel, script, target};
 use crate::summary::Summary;
-use crate::{UsageError, defects, shared_build, tools};
+use crate::{UsageError, defects, parser_fuzz, shared_build, tools};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
@@ -79,6 +79,7 @@ fn install_tools() -> Result<()> {
 
 fn format() -> Result<()> {
     line("cargo fmt --all --check").run()?;
+    parser_fuzz::check_format()?;
     line("cargo fmt --check --manifest-path tools/protogen/Cargo.toml").run()
 }
 

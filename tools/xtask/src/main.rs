@@ -6,6 +6,7 @@ mod full;
 mod gate;
 #[cfg(test)]
 mod layers;
+mod parser_fuzz;
 mod released;
 mod shared_build;
 mod shell;

@@ -4,10 +4,12 @@ use crate::shell::{CommandExt, command, line, script, target};
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 
+const CARGO_FUZZ_VERSION: &str = "0.13.2";
 const RUFF_VERSION: &str = "0.17.8";
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 14] = [
+const PACKAGES: [(&str, &str); 15] = [
+    ("c++", "g++"),
     ("chromium", "chromium"),
     ("curl", "curl"),
     ("dpkg-deb", "dpkg"),
@@ -64,6 +66,17 @@ pub(crate) fn ruff() -> Result<PathBuf> {
         command(venv.join("bin/pip")).args(["install", "-q", "--disable-pip-version-check", &format!("ruff=={RUFF_VERSION}")]).run()?;
     }
     Ok(venv.join("bin/ruff"))
+}
+
+/// `cargo fuzz`, built without optimisation because it only starts other programs.
+pub(crate) fn cargo_fuzz() -> Result<PathBuf> {
+    let dir = target(&format!("tools/cargo-fuzz-{CARGO_FUZZ_VERSION}"));
+    if !dir.join("bin/cargo-fuzz").exists() {
+        println!("installing cargo-fuzz {CARGO_FUZZ_VERSION}");
+        let mut install = line(&format!("cargo install -q --locked --debug cargo-fuzz@{CARGO_FUZZ_VERSION} --root"));
+        install.arg(&dir).env_remove("CARGO_TARGET_DIR").run()?;
+    }
+    Ok(dir.join("bin/cargo-fuzz"))
 }
 
 /// Debian's prebuilt etcd. It is unpacked rather than installed, because installing it would start a service.
