@@ -4,6 +4,7 @@
 //! accepted the input. `seeds` generates valid inputs. [`target!`] checks that every seed is accepted, so a change of a format cannot leave
 //! a target stuck at its first checksum unnoticed.
 
+mod allocator;
 pub mod input;
 pub mod round_trip;
 pub mod store;

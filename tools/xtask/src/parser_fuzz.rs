@@ -13,8 +13,8 @@ const PACKAGE: &str = "tools/parser-fuzz";
 /// The parsers have no unsafe code, so the stable toolchain without a sanitizer is enough. The package's dev profile is optimised.
 const BUILD_FLAGS: [&str; 3] = ["--dev", "--sanitizer", "none"];
 
-/// An input of 16 KiB that needs more than this has found a defect.
-const LIMITS: [&str; 4] = ["-max_len=16384", "-timeout=10", "-malloc_limit_mb=32", "-rss_limit_mb=1024"];
+/// An input of 16 KiB that needs more than this has found a defect. The package's allocator limits single allocations.
+const LIMITS: [&str; 3] = ["-max_len=16384", "-timeout=10", "-rss_limit_mb=1024"];
 
 pub(crate) fn check_format() -> Result<()> {
     line(&format!("cargo fmt --check --manifest-path {PACKAGE}/Cargo.toml")).run()
