@@ -22,6 +22,8 @@
 //! [`latency`] measures commit latencies, which must equal closed forms. [`check_strategy!`] combines all this with small worlds of
 //! a protocol alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
+//! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
+//!
 //! `schedule` (drawn from the seed) and `fault` say what happens; `world` is the state of a run, with its queue. `nodes` (which drive the
 //! replicas), `faults`, `operator`, `clients` and `checkers` work on that state. `run` takes one event after the other off the queue.
 //!
@@ -44,14 +46,17 @@ pub mod latency;
 pub mod literature;
 pub mod load;
 mod nodes;
+mod observation;
 mod operator;
 mod outcome;
 mod plan;
+mod recording;
 mod report;
 mod requests;
 mod run;
 pub mod scenario;
 mod schedule;
+mod script;
 mod shrink;
 mod sweep;
 mod tracing;
@@ -61,11 +66,14 @@ pub use check::check;
 pub use checkers::ledger::Violation;
 pub use coverage::Coverage;
 pub use fault::{Episode, Fault};
+pub use observation::{MachineStatus, Observation, ObservationKind, ReplicaView};
 pub use outcome::{Outcome, Verdict};
 pub use plan::{Asked, Kind, Wish};
+pub use recording::{RecordedOutcome, record};
 pub use report::Report;
 pub use run::{run, run_traced};
 pub use schedule::{Act, Client, Group, Network, Operation, Options, Schedule, Tuning};
+pub use script::ScriptedRun;
 pub use shrink::{Shrunk, shrink};
 pub use sweep::{Failure, Progress, Sweep, Sweeping, sweep};
 pub use world::trace::Trace;

@@ -46,8 +46,13 @@ impl World<'_> {
     }
 
     fn finish(&mut self) -> Outcome {
+        self.finish_with(Self::live)
+    }
+
+    /// Lets `drive` run the world, then checks the clients' histories.
+    pub(crate) fn finish_with(&mut self, drive: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Outcome {
         let started = self.now;
-        let verdict = match crate::run::guarded(|| self.live()) {
+        let verdict = match crate::run::guarded(|| drive(self)) {
             Ok(Ok(())) => {
                 let world = &*self;
                 crate::run::guarded(|| world.judge())
@@ -76,22 +81,24 @@ impl World<'_> {
 
     pub(crate) fn live(&mut self) -> Result<(), Violation> {
         self.begin()?;
-        while let Some((at, thing)) = self.queue.pop() {
-            self.now = at;
-            self.events += 1;
-            if self.events > EVENTS_MAX {
-                return Err(Violation::new("liveness", format!("{EVENTS_MAX} things happened, and no end")));
-            }
-            self.remember(&thing);
-            self.happen(thing)?;
-            if self.done {
-                break;
-            }
-        }
+        while self.advance()? {}
         Ok(())
     }
 
-    fn begin(&mut self) -> Result<(), Violation> {
+    /// Processes the next event. Returns whether the run goes on.
+    pub(crate) fn advance(&mut self) -> Result<bool, Violation> {
+        let Some((at, thing)) = self.queue.pop() else { return Ok(false) };
+        self.now = at;
+        self.events += 1;
+        if self.events > EVENTS_MAX {
+            return Err(Violation::new("liveness", format!("{EVENTS_MAX} things happened, and no end")));
+        }
+        self.remember(&thing);
+        self.happen(thing)?;
+        Ok(!self.done)
+    }
+
+    pub(crate) fn begin(&mut self) -> Result<(), Violation> {
         for node in 0..self.schedule.replicas {
             self.start(node)?;
         }

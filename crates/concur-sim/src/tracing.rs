@@ -9,8 +9,13 @@ use concur_replica::Output;
 impl World<'_> {
     /// Something happens to a node.
     pub(crate) fn note_world(&mut self, node: usize, text: impl FnOnce() -> String) {
+        if self.trace.is_none() && self.recorder.is_none() {
+            return;
+        }
+        let text = text();
+        self.record_note(node, &text);
         if let Some(trace) = &mut self.trace {
-            trace.push(TraceEvent { at: self.now, replica: ReplicaId(node as u8), what: Happening::World { text: text() } });
+            trace.push(TraceEvent { at: self.now, replica: ReplicaId(node as u8), what: Happening::World { text } });
         }
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod links;
 pub(crate) mod local;
 pub(crate) mod node;
 pub(crate) mod operator;
+pub(crate) mod recorder;
 pub(crate) mod roster;
 pub(crate) mod steady;
 pub(crate) mod stored;
@@ -29,6 +30,7 @@ use crate::world::group::Group;
 use crate::world::links::Links;
 use crate::world::local::{Asker, Local};
 use crate::world::node::Node;
+use crate::world::recorder::Recorder;
 use crate::world::roster::first_life;
 use crate::world::struck::Struck;
 use crate::world::trace::Trace;
@@ -51,6 +53,7 @@ pub(crate) struct World<'a> {
     pub(crate) lives: u64,
     pub(crate) met: BTreeSet<&'static str>,
     pub(crate) trace: Option<Trace>,
+    pub(crate) recorder: Option<Box<Recorder>>,
     pub(crate) healed: bool,
     /// Messages that wait for restarts arrive until then.
     pub(crate) late_until: Time,
@@ -96,6 +99,7 @@ impl<'a> World<'a> {
             lives: 0,
             met,
             trace: trace.then(Trace::default),
+            recorder: None,
             healed: false,
             late_until: Time(0),
             chase: Chase::default(),

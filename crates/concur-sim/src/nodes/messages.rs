@@ -19,15 +19,18 @@ impl World<'_> {
         let log_durable = self.nodes[from].synced;
         let start = self.nodes[from].disk_start();
         if self.links.is_cut(from, to) || self.refuses(to, from) {
+            self.record_send(group, (from, to), &outgoing.bytes, None);
             return;
         }
         let fate = self.links.send(&self.schedule.network, from, to, &mut self.rng);
         let foreign = self.nodes[from].foreign;
         let level = self.nodes[from].level;
+        let id = self.record_send(group, (from, to), &outgoing.bytes, fate.first);
         let letter =
-            Letter { to: outgoing.to, from: me, sender: from, start, log_durable, foreign, level, bytes: outgoing.bytes, stale: false };
+            Letter { to: outgoing.to, from: me, sender: from, start, log_durable, foreign, level, bytes: outgoing.bytes, stale: false, id };
         if let Some(delay) = fate.second {
-            let letter = Letter { stale: fate.stale, ..letter.clone() };
+            let id = self.record_send(group, (from, to), &letter.bytes, fate.second);
+            let letter = Letter { stale: fate.stale, id, ..letter.clone() };
             self.after(delay, Thing::Arrive { node: to, letter });
             self.met.insert(if fate.stale { "stale message" } else { "message repeated" });
         }
@@ -55,11 +58,13 @@ impl World<'_> {
     }
 
     pub(crate) fn arrive(&mut self, node: usize, letter: Letter) -> Result<(), Violation> {
-        let Letter { to, from, sender, start, log_durable, foreign, level, bytes, stale } = letter;
+        let Letter { to, from, sender, start, log_durable, foreign, level, bytes, stale, id } = letter;
         let group = Envelope::group_of(&bytes).and_then(|id| (0..self.groups.len()).find(|&group| id_of(group) == id));
         let Some(group) = group else { return Err(Violation::new("envelope", format!("r{node} gets a message for no group"))) };
         // A machine that has rejoined since has another number, and a node on an old copy receives nothing.
         if self.nodes[node].locals[group].id != Some(to) || self.nodes[node].shunned || (!stale && self.links.is_cut(sender, node)) {
+            let reason = if self.links.is_cut(sender, node) { "the link is cut" } else { "the receiver was replaced" };
+            self.record_arrival(group, id, Some(reason));
             return Ok(());
         }
         if self.nodes[node].process.is_none() && self.waits_for_restart() {
@@ -67,11 +72,13 @@ impl World<'_> {
             let later = Duration::from_nanos(self.rng.between(1, 2 * election));
             self.met.insert("message waits for a restart");
             self.late_until = self.late_until.max(self.now + later);
-            let letter = Letter { to, from, sender, start, log_durable, foreign, level, bytes, stale: true };
+            let letter = Letter { to, from, sender, start, log_durable, foreign, level, bytes, stale: true, id };
             self.after(later, Thing::Arrive { node, letter });
             return Ok(());
         }
-        if foreign != self.nodes[node].foreign {
+        let unreadable = (foreign != self.nodes[node].foreign).then_some("the receiver runs another version");
+        self.record_arrival(group, id, if self.nodes[node].running(group).is_none() { Some("the receiver is down") } else { unreadable });
+        if unreadable.is_some() {
             return self.arrive_unread(group, node, from, &bytes);
         }
         if self.nodes[node].process.is_some() {

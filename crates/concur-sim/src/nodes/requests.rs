@@ -13,6 +13,9 @@ use concur_replica::{Event, Refused, Reply, Request, Token};
 impl World<'_> {
     /// A client's request arrives at a node.
     pub(crate) fn request(&mut self, index: usize, sent: Sent) -> Result<(), Violation> {
+        if !self.links.is_client_cut(index) {
+            self.record_request(index, &sent);
+        }
         let Sent { group, by, attempt, request, writes, query } = sent;
         if self.links.is_client_cut(index) {
             self.never_came(group, by, attempt);
@@ -101,6 +104,7 @@ impl World<'_> {
 
     fn answer(&mut self, group: usize, index: usize, by: Asker, attempt: u32, result: Result<Reply, Refused>, applied: Frontier) {
         if !self.links.is_client_cut(index) {
+            self.record_reply(group, index, (by, attempt), &result);
             self.after(self.schedule.network.client, Thing::Reply { group, to: by, attempt, result, applied });
         }
     }

@@ -83,6 +83,7 @@ impl World<'_> {
 
     /// Does what a step of a group's replica asks for, except writing its records: that is done for all groups at once.
     pub(crate) fn perform(&mut self, group: usize, index: usize, out: &mut Output) -> Result<(), Violation> {
+        self.record_step(group, index, out);
         self.witness(group, index, out)?;
         for outgoing in out.sends.drain(..) {
             self.send(group, index, outgoing);

@@ -42,6 +42,11 @@ impl<T> Queue<T> {
         self.entries.push(Entry { at, order: self.order, thing });
     }
 
+    /// The time of the earliest event.
+    pub(crate) fn next_at(&self) -> Option<Time> {
+        self.entries.peek().map(|entry| entry.at)
+    }
+
     pub(crate) fn pop(&mut self) -> Option<(Time, T)> {
         let Entry { at, thing, .. } = self.entries.pop()?;
         self.free.push(thing);
@@ -135,6 +140,8 @@ pub(crate) struct Letter {
     pub(crate) bytes: Bytes,
     /// It arrives whatever the link does.
     pub(crate) stale: bool,
+    /// Its number in the recording; 0 if the run is not recorded.
+    pub(crate) id: u64,
 }
 
 impl Thing {

@@ -1,0 +1,148 @@
+//! Structured events of a recorded run. Replicas are named by their machine, since member ids change with configurations.
+
+use concur_core::{Epoch, Frontier, Instance, Run};
+use std::time::Duration;
+
+/// One event of a recorded run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observation {
+    /// Virtual time since the run began.
+    pub at: Duration,
+    /// The group that it concerns; `None` for events of machines and links, which concern every group.
+    pub group: Option<usize>,
+    /// The event.
+    pub kind: ObservationKind,
+}
+
+/// The events that a recording contains.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObservationKind {
+    /// A message left a replica. A duplicated message is recorded twice.
+    Sent {
+        /// The message's number in the run.
+        id: u64,
+        /// The sender.
+        from: usize,
+        /// The receiver.
+        to: usize,
+        /// The message in readable form. Its first word is its kind.
+        message: String,
+        /// Its planned travel time; `None` if the link loses it.
+        delay: Option<Duration>,
+    },
+    /// A message reached its receiver's machine.
+    Arrived {
+        /// The number that it was sent with.
+        id: u64,
+        /// Why the replica did not get it, if it did not.
+        dropped: Option<&'static str>,
+    },
+    /// A replica's visible state changed.
+    State {
+        /// The replica.
+        node: usize,
+        /// Its new state.
+        view: ReplicaView,
+    },
+    /// A replica learned that instances are committed.
+    Committed {
+        /// The replica.
+        node: usize,
+        /// The epoch.
+        epoch: Epoch,
+        /// The instances; more than one only for no-ops.
+        run: Run,
+        /// The names of the client operations in the value, or a description of it; `None` for a no-op.
+        value: Option<String>,
+    },
+    /// A replica applied an instance that is not a no-op.
+    Applied {
+        /// The replica.
+        node: usize,
+        /// The instance.
+        instance: Instance,
+        /// The value, as in [`Self::Committed`].
+        value: String,
+    },
+    /// A replica or its protocol passed a named transition.
+    Transition {
+        /// The replica.
+        node: usize,
+        /// The transition.
+        name: &'static str,
+    },
+    /// A client's request reached a machine.
+    Request {
+        /// The machine.
+        node: usize,
+        /// The operation's name, such as `c0.3`. A write stores its own name as the value.
+        operation: String,
+        /// What it asks for, such as `put k0`.
+        action: String,
+    },
+    /// A machine answered a client.
+    Reply {
+        /// The machine.
+        node: usize,
+        /// The operation's name.
+        operation: String,
+        /// The value if the request read one key and found it, or why the request failed.
+        result: Result<Option<String>, String>,
+    },
+    /// A machine's process started, stopped, paused or resumed.
+    Machine {
+        /// The machine.
+        node: usize,
+        /// Its new status.
+        status: MachineStatus,
+    },
+    /// The set of cut links changed.
+    Partition {
+        /// Every cut link, as sender and receiver.
+        links: Vec<(usize, usize)>,
+        /// The machines that clients cannot reach.
+        clients: Vec<usize>,
+    },
+    /// The set of active fault episodes changed.
+    Faults {
+        /// Each active episode's fault, with the machines that it affects.
+        active: Vec<String>,
+    },
+    /// The simulator did something to a machine.
+    Note {
+        /// The machine.
+        node: usize,
+        /// What it did.
+        text: String,
+    },
+}
+
+/// A replica's state, in one shape for every protocol.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaView {
+    /// The protocol of its epoch.
+    pub strategy: &'static str,
+    /// Its role in the protocol, or in the group if it has no vote.
+    pub role: &'static str,
+    /// See [`concur_core::Inspection::ballot`].
+    pub ballot: u64,
+    /// The leader, if it knows one.
+    pub leader: Option<usize>,
+    /// How many instances it knows of that are not committed.
+    pub undecided: u64,
+    /// The instances that it has applied.
+    pub applied: Frontier,
+}
+
+/// Whether a machine's process runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MachineStatus {
+    /// It is a spare, or was removed from every group.
+    Unused,
+    /// It runs.
+    Up,
+    /// It is paused; its messages wait.
+    Paused,
+    /// It crashed or was stopped.
+    Down,
+}

@@ -1,0 +1,152 @@
+//! `ScriptedRun` is a recorded run whose requests and faults come from the caller instead of a seed. The checkers still see every step.
+
+use crate::checkers::ledger::Violation;
+use crate::fault::apart;
+use crate::guard::guarded;
+use crate::observation::Observation;
+use crate::outcome::Verdict;
+use crate::recording::START;
+use crate::schedule::{self, Act, Operation, Options, Schedule};
+use crate::world::World;
+use crate::world::client::Client;
+use concur_core::{Freshness, ReplicaId, ReplicaSet, Strategy};
+use concur_kv::Ordering;
+use std::time::Duration;
+
+/// A recorded run of one group that the caller drives. Every method returns the first violation that a checker finds.
+pub struct ScriptedRun<'a> {
+    world: World<'a>,
+}
+
+impl Schedule {
+    /// A schedule for a [`ScriptedRun`]: no clients, faults, jitter, loss or processing time, and limits that a short script never reaches.
+    /// The caller may adjust the link delays and timeouts.
+    pub fn quiet(strategy: Strategy, replicas: usize, seed: u64) -> Self {
+        let options = Options { replicas: Some(replicas), ordering: Some(Ordering::PerKey), faults: Vec::new(), ..Options::new(strategy) };
+        let mut schedule = Self::draw(&options, seed);
+        let Self { network, tuning, .. } = &mut schedule;
+        // The checker of read levels needs every operation to end later than it began.
+        (network.jitter, network.loss_per_million, network.client) = (Duration::ZERO, 0, Duration::from_nanos(1));
+        (tuning.step_max, tuning.sync, tuning.engine, tuning.batch_spacing) = Default::default();
+        (tuning.window_max, tuning.batches_in_flight_max, tuning.unawaited_max) = (64, 1, 0);
+        (tuning.message_bytes_max, tuning.retained_bytes_max) = (1 << 20, 1 << 20);
+        (tuning.volume, tuning.absence_max, tuning.lead) = (concur_network::Volume::Broadcast, None, Vec::new());
+        let healed = Duration::from_secs(24 * 3600);
+        Self { sizes: None, keys: 7, clients: Vec::new(), episodes: Vec::new(), late: false, harassed: false, healed, ..schedule }
+    }
+}
+
+impl<'a> ScriptedRun<'a> {
+    /// Starts the replicas of a schedule, usually a [quiet](Schedule::quiet) one.
+    pub fn start(schedule: &'a Schedule) -> Result<Self, Violation> {
+        let mut run = Self { world: World::new(schedule, false) };
+        run.world.recorder = Some(Box::default());
+        run.perform(World::begin)?;
+        Ok(run)
+    }
+
+    /// Virtual time since the run began.
+    pub fn now(&self) -> Duration {
+        self.world.now.since(START)
+    }
+
+    /// Everything that has happened, in order.
+    pub fn observations(&self) -> &[Observation] {
+        self.world.recorder.as_ref().map_or(&[], |recorder| &recorder.observations)
+    }
+
+    /// Lets time pass.
+    pub fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
+        self.run_until(duration, |_| false).map(drop)
+    }
+
+    /// Lets time pass until a new observation satisfies `is_awaited`, and returns it; `None` once `timeout` has passed.
+    pub fn run_until(
+        &mut self,
+        timeout: Duration,
+        mut is_awaited: impl FnMut(&Observation) -> bool,
+    ) -> Result<Option<Observation>, Violation> {
+        let deadline = self.world.now + timeout;
+        while self.world.queue.next_at().is_some_and(|at| at <= deadline) {
+            let seen = self.observations().len();
+            self.perform(|world| world.advance().map(drop))?;
+            if let Some(found) = self.observations()[seen..].iter().find(|observation| is_awaited(observation)) {
+                return Ok(Some(found.clone()));
+            }
+        }
+        self.world.now = deadline;
+        Ok(None)
+    }
+
+    /// Adds a client without a session, and returns its number.
+    pub fn add_client(&mut self) -> usize {
+        let (election, group) = (self.world.schedule.tuning.election, &mut self.world.groups[0]);
+        let idle = schedule::Client { home: ReplicaId(0), moves: false, session: false, operations: Vec::new() };
+        let mut client = Client::new(group.clients.len(), &idle, group.drawn.keys, election, Freshness::Eventual);
+        client.operations.clear();
+        group.clients.push(client);
+        group.clients.len() - 1
+    }
+
+    /// Has a client write a key at a replica. Returns the operation's name, which is also the value that it writes.
+    pub fn put(&mut self, client: usize, node: usize, key: u8) -> Result<String, Violation> {
+        self.request(client, node, key, Act::Put, Freshness::Eventual)
+    }
+
+    /// Has a client read a key at a replica, and returns the operation's name. The client retries a failed read at any replica.
+    pub fn get(&mut self, client: usize, node: usize, key: u8, level: Freshness) -> Result<String, Violation> {
+        self.request(client, node, key, if level == Freshness::Strong { Act::Get } else { Act::Peek }, level)
+    }
+
+    /// Cuts a machine's power. Its peers get no hint and have to detect the failure by timeout.
+    pub fn crash(&mut self, node: usize) -> Result<(), Violation> {
+        self.perform(|world| {
+            world.lose_power(node);
+            Ok(())
+        })
+    }
+
+    /// Restarts a crashed machine from its disk.
+    pub fn restart(&mut self, node: usize) -> Result<(), Violation> {
+        self.perform(|world| world.restart(node))
+    }
+
+    /// Cuts the links between a machine and all others, or restores them. Clients still reach it.
+    pub fn set_isolated(&mut self, node: usize, isolated: bool) -> Result<(), Violation> {
+        self.perform(|world| {
+            let places: Vec<usize> = (0..world.nodes.len()).collect();
+            world.links.cut(&apart(ReplicaSet::EMPTY.with(ReplicaId(node as u8))), &places, isolated);
+            world.note_cuts();
+            Ok(())
+        })
+    }
+
+    /// Checks the clients' histories, and returns the observations.
+    pub fn finish(mut self) -> Result<Vec<Observation>, Violation> {
+        match self.world.finish_with(|_| Ok(())).verdict {
+            Verdict::Valid => Ok(self.world.recorder.map(|recorder| recorder.observations).unwrap_or_default()),
+            Verdict::Violated(violation) => Err(violation),
+            Verdict::Unknown(message) => Err(Violation::new("unknown", message)),
+        }
+    }
+
+    fn request(&mut self, index: usize, node: usize, key: u8, act: Act, level: Freshness) -> Result<String, Violation> {
+        // A reply that a replica has just sent may still be in the queue.
+        self.run_for(self.world.schedule.network.client)?;
+        let client = &mut self.world.groups[0].clients[index];
+        if !client.is_done() {
+            return Err(Violation::new("script", format!("client c{index} still waits for its previous operation")));
+        }
+        let number = client.operations.len() as u32;
+        client.operations.push(Operation { number, act, key, think: Duration::ZERO, padding: 0 });
+        (client.home, client.freshness) = (ReplicaId(node as u8), level);
+        self.perform(|world| world.act(0, index))?;
+        Ok(crate::requests::OpId { client: index as u16, number }.to_string())
+    }
+
+    fn perform(&mut self, action: impl FnOnce(&mut World<'a>) -> Result<(), Violation>) -> Result<(), Violation> {
+        let result = guarded(|| action(&mut self.world));
+        self.world.record_environment();
+        result?
+    }
+}

@@ -1,0 +1,27 @@
+//! The state of a recording: undelivered observations, and the last recorded values, so that only changes are recorded.
+
+use crate::observation::{MachineStatus, Observation, ReplicaView};
+use crate::requests::OpId;
+use bytes::Bytes;
+use concur_core::BatchId;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(crate) struct Recorder {
+    pub(crate) observations: Vec<Observation>,
+    /// How many messages were sent.
+    pub(crate) messages: u64,
+    /// By machine and group.
+    pub(crate) views: BTreeMap<(usize, usize), ReplicaView>,
+    pub(crate) machines: BTreeMap<usize, MachineStatus>,
+    /// The cut links, and the machines that clients cannot reach.
+    pub(crate) partition: (Vec<(usize, usize)>, Vec<usize>),
+    /// The indexes of the active episodes.
+    pub(crate) episodes: Vec<usize>,
+    /// The operation of each unanswered request, by group, client and attempt.
+    pub(crate) requests: BTreeMap<(usize, usize, u32), OpId>,
+    /// Requested commands that no committed batch has contained yet, by group and operation.
+    pub(crate) commands: BTreeMap<(usize, OpId), Bytes>,
+    /// The label of each committed value, by group and id.
+    pub(crate) labels: BTreeMap<(usize, BatchId), String>,
+}
