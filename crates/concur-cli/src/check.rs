@@ -1,6 +1,7 @@
 //! `concur check`: turns flags into a sweep of the simulator, and prints its report.
 
 mod latency;
+mod replay;
 mod topology;
 
 use crate::exit::{Exit, Failure, Outcome, Tone, say};
@@ -28,6 +29,9 @@ pub(crate) struct Check {
     /// Run this seed only, and print what happened in it
     #[arg(long, env = "CONCUR_SEED", value_name = "X")]
     seed: Option<u64>,
+    /// Write the run of `--seed` as an HTML page that plays it step by step, and opens at the violation if there is one
+    #[arg(long, env = "CONCUR_REPLAY", requires = "seed", conflicts_with = "latency", value_name = "FILE")]
+    replay: Option<PathBuf>,
     /// The first seed of a sweep
     #[arg(long, env = "CONCUR_FIRST_SEED", default_value_t = 0, value_name = "X")]
     first: u64,
@@ -79,6 +83,9 @@ impl Check {
             return Err(Failure::new(Exit::Usage, what));
         }
         let options = self.options()?;
+        if let (Some(file), Some(seed)) = (&self.replay, self.seed) {
+            replay::write(&options, seed, file)?;
+        }
         let report = match self.seed {
             Some(seed) => Report::of_seed(&options, seed),
             None => self.sweep(options),

@@ -17,6 +17,7 @@ mod exit;
 mod import;
 mod kv;
 mod lab;
+mod learn;
 mod lease;
 mod logs;
 mod maintenance;
@@ -92,6 +93,7 @@ enum Command {
     Lab(lab::Lab),
     Viz(lab::Viz),
     Check(check::Check),
+    Learn(learn::Learn),
     Completions(shell::Completions),
     Man(shell::Man),
 }
@@ -126,6 +128,7 @@ impl Command {
             Self::Lab(command) => command.run(),
             Self::Viz(command) => command.run(),
             Self::Check(command) => command.run(),
+            Self::Learn(command) => command.run(),
             Self::Completions(command) => command.run(Program::command()),
             Self::Man(command) => command.run(Program::command()),
         }

@@ -4,6 +4,7 @@ mod golden;
 mod import_etcd;
 mod input_files;
 mod lab;
+mod replay;
 mod version;
 
 use concur_testkit::clean_command;

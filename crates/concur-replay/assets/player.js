@@ -1,0 +1,462 @@
+// Draws any moment of a recorded run. A moment is the index of the last event that has happened, and a time.
+// Every lookup is a binary search in a per-topic list, so going back costs the same as going forward.
+// Text from the run reaches the document only through textContent.
+"use strict";
+
+const { settings, strings, rows } = JSON.parse(document.getElementById("run").textContent);
+const several = settings.panels.length > 1;
+const LOG_ROWS = several ? 4 : 8;
+const FLIGHTS_LISTED = 24;
+const MESSAGES_DRAWN = 300;
+// With more messages in view, those that have arrived are drawn faintly and without labels.
+const CROWDED_MESSAGES = 40;
+const COLORS = 8;
+// How long the diagram takes to scroll by its own height at normal speed.
+const SPAN_PLAY_MS = 4000;
+
+// ---- Decoding; src/encode.rs describes the rows.
+
+const DECODERS = [
+  (from, to, kind, detail, delay) => ({ type: "sent", from, to, kind: strings[kind], detail: strings[detail], delay, lost: delay < 0 }),
+  (back, dropped) => ({ type: "arrived", back, dropped: strings[dropped] }),
+  (node, strategy, role, ballot, leader, undecided, epoch, lanes) =>
+    ({ type: "state", node, strategy: strings[strategy], role: strings[role], ballot: strings[ballot], leader, undecided, epoch, lanes }),
+  (node, epoch, lane, number, count, value) => ({ type: "committed", node, epoch, lane, number, count, value: strings[value] ?? "no-op" }),
+  (node, lane, number, value) => ({ type: "applied", node, lane, number, value: strings[value] }),
+  (node, name) => ({ type: "transition", node, name: strings[name] }),
+  (node, operation, action) => ({ type: "request", node, operation: strings[operation], action: strings[action] }),
+  (node, operation, value, error) => ({ type: "reply", node, operation: strings[operation], value: strings[value], error: strings[error] }),
+  (node, status) => ({ type: "machine", node, status: strings[status] }),
+  (links, clients) => ({ type: "partition", links, clients }),
+  (active) => ({ type: "faults", active: strings[active] }),
+  (node, text) => ({ type: "note", node, text: strings[text] }),
+];
+
+const events = [];
+for (const [code, elapsed, panel, ...fields] of rows) {
+  const event = DECODERS[code](...fields);
+  events.push(Object.assign(event, { index: events.length, time: (events.at(-1)?.time ?? 0) + elapsed, panel }));
+}
+
+// The events before `first` only describe the initial state. Steps are numbered from the start of the whole run.
+const first = settings.context - 1;
+const last = events.length - 1;
+const stepOf = (index) => index - first + settings.skipped;
+const indexOf = (step) => step - settings.skipped + first;
+const timeOf = (index) => Math.max(events[index]?.time ?? 0, settings.origin);
+
+/** How many items of a sorted list have `key` at most `limit`. */
+function countUpTo(list, key, limit) {
+  let [low, high] = [0, list.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (list[middle][key] <= limit) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
+/** The last `count` items of a list that have happened by `index`. */
+function recent(list, index, count) {
+  const end = countUpTo(list, "index", index);
+  return list.slice(Math.max(0, end - count), end);
+}
+
+const latest = (list, index) => list[countUpTo(list, "index", index) - 1];
+const indexAt = (time) => countUpTo(events, "time", time) - 1;
+
+function buildPanel({ title, machines, captions }, number) {
+  const replicas = Array.from({ length: machines }, () => ({ state: [], committed: [], applied: [], machine: [] }));
+  const panel = { title, replicas, events: [], sent: [], marks: [], partition: [], faults: [], entries: [], lanes: false, hasLeaders: false };
+  panel.captions = captions.map(([time, text]) => ({ time, text, index: indexAt(time) }));
+  const values = new Map();
+  for (const event of events) {
+    if (event.panel !== number && event.panel !== -1) continue;
+    if (event.index > first) panel.events.push(event);
+    if (event.type === "arrived") (event.message = events[event.index - event.back]).arrival = event;
+    else if (event.type in panel) panel[event.type].push(event);
+    else replicas[event.node][event.type]?.push(event);
+    if (["request", "reply", "committed"].includes(event.type)) panel.marks.push(event);
+    panel.hasLeaders ||= event.type === "state" && event.leader >= 0;
+    if (event.type !== "committed") continue;
+    // The first commit of an instance adds a row to the logs, and so does one that disagrees with it.
+    const key = (offset) => `${event.epoch} ${event.lane} ${event.number + offset}`;
+    if (values.get(key(0)) !== event.value) panel.entries.push(event);
+    for (let offset = 0; offset < Math.min(event.count, 1024); offset++) values.set(key(offset), event.value);
+    panel.lanes ||= event.lane > 0;
+  }
+  // The latest arrival among a message and all earlier ones, which bounds the backward search for messages in flight.
+  let horizon = 0;
+  for (const message of panel.sent) {
+    horizon = Math.max(horizon, message.lost ? message.time : (message.arrival?.time ?? Infinity));
+    message.horizon = horizon;
+  }
+  return panel;
+}
+
+const panels = settings.panels.map(buildPanel);
+const messages = events.filter((event) => event.type === "sent");
+const delays = Float64Array.from(messages.filter((message) => !message.lost), (message) => message.delay).sort();
+const typicalDelay = Math.max(delays[Math.floor(delays.length * 0.6)] ?? 0, 100);
+// The diagram's height in microseconds.
+const span = typicalDelay * 5;
+
+// Kinds get their colors in order of first use.
+const colors = new Map();
+for (const { kind } of [...messages.filter(({ index }) => index > first), ...messages]) {
+  if (!colors.has(kind)) colors.set(kind, `var(--kind-${colors.size % COLORS})`);
+}
+
+// Highlights are a lesson's captions, or else a run's faults, new leaders and violation.
+function findHighlights() {
+  const captions = panels.flatMap((panel) => panel.captions);
+  const leads = (state, place, states) => state.role === "leader" && states[place - 1]?.role !== "leader";
+  const leaders = panels.flatMap((panel) => panel.replicas.flatMap((replica) => replica.state.filter(leads)));
+  const faults = events.filter((event) => ["machine", "partition", "faults"].includes(event.type));
+  const indexes = (captions.length ? captions : [...leaders, ...faults]).map(({ index }) => index);
+  if (settings.violated) indexes.push(indexOf(settings.opening));
+  return indexes.filter((index) => index > first).sort((a, b) => a - b);
+}
+const highlights = findHighlights();
+
+// ---- Text
+
+const count = (number) => number.toLocaleString("en-US");
+const clock = (time) => `${((time - settings.origin) / 1000).toLocaleString("en-US", { maximumFractionDigits: 3 })} ms`;
+const names = (nodes) => nodes.map((node) => `r${node}`).join(", ");
+
+function instanceName(panel, { lane, number, count }) {
+  return `${panel.lanes ? `${lane}.` : ""}${number}${count > 1 ? `–${number + count - 1}` : ""}`;
+}
+
+function describePartition({ links, clients }) {
+  const isCut = (from, to) => links.some((link) => link[0] === from && link[1] === to);
+  const cuts = links.filter(([from, to]) => from < to || !isCut(to, from)).map(([from, to]) => `r${from}${isCut(to, from) ? "↔" : "→"}r${to}`);
+  const parts = [cuts.length && `Cut links: ${cuts.join(", ")}.`, clients.length && `Clients cannot reach ${names(clients)}.`];
+  return parts.filter(Boolean).join(" ");
+}
+
+function describe(panel, event) {
+  const replica = `r${event.node}`;
+  switch (event.type) {
+    case "sent": return `r${event.from} sends r${event.to} ${event.kind}${event.detail}${event.lost ? " (lost)" : ""}`;
+    case "arrived": {
+      const { from, to, kind, detail } = event.message;
+      return event.dropped ? `${kind} from r${from} to r${to} is dropped: ${event.dropped}` : `r${to} receives from r${from} ${kind}${detail}`;
+    }
+    case "state": return `${replica}: ${event.role}, ballot ${event.ballot}, ${event.undecided} undecided, ${appliedCount(event)} applied`;
+    case "committed": return `${replica} commits ${event.value} at ${instanceName(panel, event)}`;
+    case "applied": return `${replica} applies ${event.value}`;
+    case "transition": return `${replica} reports “${event.name}”`;
+    case "request": return `${replica} gets request ${event.operation}: ${event.action}`;
+    case "reply": return event.error ? `${replica} fails ${event.operation}: ${event.error}`
+      : `${replica} answers ${event.operation}${event.value ? ` with ${event.value}` : ""}`;
+    case "machine": return `${replica} is ${event.status}`;
+    case "partition": return describePartition(event) || "All links work again.";
+    case "faults": return `Active faults: ${event.active || "none"}`;
+    default: return `${replica}: ${event.text}`;
+  }
+}
+
+function element(tag, className, text) {
+  const node = document.createElement(tag);
+  if (className) node.className = className;
+  if (text !== undefined) node.textContent = text;
+  return node;
+}
+
+// ---- Replicas and their logs
+
+function appliedCount({ lanes }) {
+  return lanes.flatMap((bounds) => bounds.map((bound, place) => (place % 2 ? -bound : bound))).reduce((sum, bound) => sum + bound, 0);
+}
+
+function hasApplied(state, { epoch, lane, number }) {
+  if (state.epoch !== epoch) return state.epoch > epoch;
+  const [below = 0, ...ranges] = state.lanes[lane] ?? [];
+  return number < below || ranges.some((start, place) => place % 2 === 0 && start <= number && number < ranges[place + 1]);
+}
+
+function drawLog(panel, replica, state, entries, index) {
+  const log = element("ul", "log");
+  // A restarted replica has to learn its commits again.
+  const crash = recent(replica.machine, index, Infinity).findLast((event) => event.status === "down" && event.index < state.index);
+  const commits = recent(replica.committed, index, 512);
+  // A replica's state follows the events of its step.
+  const justApplied = recent(replica.applied, index, 64).filter((event) => event.index > state.index);
+  for (const entry of entries) {
+    const covers = (own) => own.epoch === entry.epoch && own.lane === entry.lane && own.number <= entry.number && entry.number < own.number + own.count;
+    const own = commits.findLast(covers);
+    const epoch = entries[0].epoch === entries.at(-1).epoch ? "" : `e${entry.epoch}:`;
+    const [name, value] = [epoch + instanceName(panel, entry), (own ?? entry).value];
+    const isJustApplied = entry.epoch === state.epoch && justApplied.some(({ lane, number }) => lane === entry.lane && number === entry.number);
+    if (isJustApplied || hasApplied(state, entry)) log.append(element("li", "applied", `✓ ${name} ${value}`));
+    else if (own && own.index > (crash?.index ?? -1)) log.append(element("li", "committed", `● ${name} ${value}`));
+    else log.append(element("li", "", `– ${name}`));
+  }
+  if (state.undecided) log.append(element("li", "undecided", `${count(state.undecided)} undecided`));
+  return log;
+}
+
+function drawReplicas(panel, index) {
+  const entries = recent(panel.entries, index, LOG_ROWS).sort((a, b) => a.epoch - b.epoch || a.number - b.number || a.lane - b.lane);
+  // The title names the strategy, unless there are several groups or epochs.
+  const namesStrategy = (several && !panel.captions.length) || panel.replicas.some((replica) => replica.state.at(-1)?.epoch > 0);
+  panel.cards.replaceChildren(...panel.replicas.map((replica, node) => {
+    const status = latest(replica.machine, index)?.status ?? "unused";
+    const state = status === "unused" ? undefined : latest(replica.state, index);
+    const card = element("div", `replica ${status}`);
+    card.append(element("p", "role", `r${node}`), element("p", "role", status === "up" ? (state?.role ?? "not a member") : status));
+    if (!state) return card;
+    card.classList.toggle("leader", status === "up" && ["leader", "coordinator"].includes(state.role));
+    card.append(element("p", "", `ballot ${state.ballot}`));
+    if (namesStrategy) card.append(element("p", "", state.strategy), element("p", "", `epoch ${state.epoch}`));
+    if (panel.hasLeaders) card.append(element("p", "", state.leader < 0 ? "no leader" : `leader r${state.leader}`));
+    card.append(element("p", "", `${count(appliedCount(state))} applied`), drawLog(panel, replica, state, entries, index));
+    const applied = recent(replica.applied, index, 2).map((event) => event.value);
+    if (applied.length) card.append(element("p", "", `last applied: ${applied.join(", then ")}`));
+    return card;
+  }));
+}
+
+// ---- The space-time diagram
+
+/** The messages that were sent by `index` and had not arrived before `since`, newest first. */
+function messagesSince(panel, index, since) {
+  const found = [];
+  for (let place = countUpTo(panel.sent, "index", index) - 1; place >= 0 && panel.sent[place].horizon >= since; place--) {
+    const message = panel.sent[place];
+    if ((message.lost ? message.time : (message.arrival?.time ?? Infinity)) >= since) found.push(message);
+  }
+  return found;
+}
+
+const isInFlight = (message, index) => !message.lost && !(message.arrival?.index <= index);
+const ruler = document.createElement("canvas").getContext("2d");
+ruler.font = "11px system-ui, sans-serif";
+
+/** Collects shapes and labels. A label is left out if all of its positions are taken; the lists beside the diagram are complete. */
+class Diagram {
+  constructor(width, height) {
+    Object.assign(this, { width, height, shapes: [], labels: [], boxes: [] });
+  }
+
+  shape(tag, attributes, color, into = this.shapes) {
+    const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
+    for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
+    if (color) node.style.color = color;
+    into.push(node);
+    return node;
+  }
+
+  line([x1, y1], [x2, y2], className, color) {
+    this.shape("line", { x1, y1, x2, y2, class: className }, color);
+  }
+
+  cross([x, y]) {
+    this.shape("path", { d: `M${x - 4} ${y - 4}l8 8m0 -8l-8 8`, class: "loss" });
+    this.boxes.push({ left: x - 4, top: y - 4, right: x + 4, bottom: y + 4 });
+  }
+
+  label(text, [x, y], className, color) {
+    const width = ruler.measureText(text).width + 4;
+    for (const [left, top] of [[x + 6, y - 15], [x - 6 - width, y - 15], [x + 6, y + 2], [x - 6 - width, y + 2]]) {
+      const box = { left, top, right: left + width, bottom: top + 14 };
+      const overlaps = (other) => box.left < other.right && other.left < box.right && box.top < other.bottom && other.top < box.bottom;
+      if (left < 0 || box.right > this.width || top < 18 || box.bottom > this.height || this.boxes.some(overlaps)) continue;
+      this.boxes.push(box);
+      this.shape("text", { x: left + 2, y: top + 11, class: className }, color, this.labels).textContent = text;
+      return;
+    }
+  }
+}
+
+function drawDiagram(panel, index, time) {
+  const [width, height, top] = [panel.stage.clientWidth, several ? 220 : 340, 20];
+  const since = time - span * 0.8;
+  const x = (node) => (width * (node + 0.5)) / panel.replicas.length;
+  const y = (moment) => top + ((height - top) * (moment - since)) / span;
+  const diagram = new Diagram(width, height);
+  // Calls `draw` with the visible extent of each event of a list, which lasts until the next one.
+  const periods = (list, draw) => recent(list, index, 64).forEach((event, place, shown) => {
+    const end = shown[place + 1]?.time ?? time;
+    if (end >= since) draw(event, y(Math.max(event.time, since)), y(end) + 2);
+  });
+  periods(panel.partition, ({ links }, from, to) => links.length && diagram.shape("rect", { x: 0, y: from, width, height: to - from, class: "partition" }));
+  panel.replicas.forEach((replica, node) => {
+    diagram.shape("text", { x: x(node), y: 13, class: "name", "text-anchor": "middle" }, "", diagram.labels).textContent = `r${node}`;
+    diagram.line([x(node), top], [x(node), height], "lifeline");
+    periods(replica.machine, ({ status }, from, to) => ["down", "paused"].includes(status) && diagram.line([x(node), from], [x(node), to], status));
+  });
+  diagram.line([0, y(time)], [width, y(time)], "now");
+  diagram.label("now", [-6, y(time)], "axis");
+  diagram.label(`${Number((span * 0.0008).toPrecision(2))} ms ago`, [-6, top - 2], "axis");
+
+  const labels = { flying: [], marks: [], past: [] };
+  const visible = messagesSince(panel, index, since).slice(0, MESSAGES_DRAWN);
+  const isCrowded = visible.length > CROWDED_MESSAGES;
+  for (const message of visible) {
+    const color = colors.get(message.kind);
+    // A lost message fades out on its way. One that waits for a paused or restarting receiver arrives later than planned.
+    const planned = message.lost ? message.time + typicalDelay : Math.max(time, message.time + message.delay);
+    const arrives = Math.max(message.arrival?.time ?? planned, message.time + 1);
+    const at = (moment) => [x(message.from) + ((x(message.to) - x(message.from)) * (moment - message.time)) / (arrives - message.time), y(moment)];
+    const ends = message.lost ? message.time + typicalDelay * 0.3 : arrives;
+    const [tail, head] = [at(Math.max(message.time, since)), at(Math.min(ends, time))];
+    const flying = isInFlight(message, index);
+    diagram.line(tail, head, flying ? "" : isCrowded ? "faint" : "past", color);
+    if (flying) diagram.line(head, at(Math.min(arrives, since + span)), "ahead", color);
+    if (flying || !(message.lost || message.arrival.dropped)) diagram.shape("circle", { cx: head[0], cy: head[1], r: flying ? 4.5 : 2 }, color);
+    else diagram.cross(head);
+    labels[flying ? "flying" : "past"].push([message.kind, flying ? head : [(tail[0] + head[0]) / 2, (tail[1] + head[1]) / 2], "", color]);
+  }
+  for (const mark of recent(panel.marks, index, 64).filter((event) => event.time >= since).reverse()) {
+    const [left, middle] = [x(mark.node), y(mark.time)];
+    diagram.shape("path", { d: mark.type === "committed" ? `M${left} ${middle - 5}l5 5l-5 5l-5 -5z` : `M${left - 7} ${middle - 1}h14v3h-14z` });
+    const text = mark.type === "committed" ? `commit ${mark.value}` : `${mark.operation}: ${mark.action ?? (mark.error ? "failed" : "answered")}`;
+    labels.marks.push([text, [left, middle], ""]);
+  }
+  for (const label of [...labels.flying, ...labels.marks, ...(isCrowded ? [] : labels.past)]) diagram.label(...label);
+  panel.svg.setAttribute("height", height);
+  panel.svg.replaceChildren(...diagram.shapes, ...diagram.labels);
+}
+
+// ---- Panels
+
+function mountPanel(panel) {
+  const section = element("section", "panel");
+  if (panel.title) section.append(element("h2", "", panel.title));
+  if (panel.captions.length) section.append((panel.caption = element("p", "caption")));
+  panel.caption?.setAttribute("aria-live", several ? "off" : "polite");
+  panel.svg = document.createElementNS("http://www.w3.org/2000/svg", "svg");
+  panel.svg.setAttribute("role", "img");
+  panel.svg.setAttribute("aria-label", "Messages between the replicas over time");
+  panel.stage = element("div");
+  panel.stage.append((panel.conditions = element("p", "conditions")), panel.svg, (panel.cards = element("div", "replicas")));
+  const lists = element("div", "lists");
+  lists.append(element("h3", "", "Messages in flight"), (panel.flights = element("ul", "flights")));
+  if (!several || !panel.caption) lists.append(element("h3", "", "Latest steps"), (panel.steps = element("ul", "events")));
+  section.append(panel.stage, lists);
+  return section;
+}
+
+function drawPanel(panel, index, time) {
+  const caption = latest(panel.captions, index)?.text ?? "Press Play, or Next highlight to go from caption to caption.";
+  if (panel.caption && panel.caption.textContent !== caption) panel.caption.textContent = caption;
+  const [faults, partition] = [latest(panel.faults, index)?.active, latest(panel.partition, index)];
+  panel.conditions.textContent = [faults && `Active faults: ${faults}.`, partition && describePartition(partition)].filter(Boolean).join(" ");
+  drawReplicas(panel, index);
+  const flying = messagesSince(panel, index, timeOf(index)).filter((message) => isInFlight(message, index)).reverse();
+  panel.flights.replaceChildren(...flying.slice(0, FLIGHTS_LISTED).map(({ from, to, kind, detail }) => {
+    const item = element("li", "", `r${from}→r${to} ${kind}`);
+    item.style.color = colors.get(kind);
+    item.title = kind + detail;
+    return item;
+  }));
+  if (flying.length > FLIGHTS_LISTED) panel.flights.append(element("li", "", `and ${count(flying.length - FLIGHTS_LISTED)} more`));
+  if (!flying.length) panel.flights.append(element("li", "", "none"));
+  const steps = recent(panel.events, index, several ? 4 : 10).reverse();
+  panel.steps?.replaceChildren(...steps.map((event) => element("li", "", `${clock(event.time)} · ${describe(panel, event)}`)));
+  // The runs of a comparison end at different times; a finished one keeps its last picture.
+  drawDiagram(panel, index, panel.caption ? Math.min(time, panel.events.at(-1).time) : time);
+}
+
+// ---- Controls
+
+const control = (id) => document.getElementById(id);
+const player = { index: first, time: 0, frame: null };
+const transcript = several ? [] : panels[0].captions;
+
+function draw() {
+  const { index, time } = player;
+  control("slider").value = stepOf(index);
+  control("clock").textContent = `${clock(time)} · step ${count(stepOf(index))} of ${count(stepOf(last))}`;
+  panels.forEach((panel) => drawPanel(panel, index, time));
+  const current = latest(transcript, index);
+  transcript.forEach((caption) => caption.item.classList.toggle("current", caption === current));
+}
+
+function stopPlaying() {
+  cancelAnimationFrame(player.frame);
+  player.frame = null;
+  control("play").textContent = "Play";
+}
+
+function show(index) {
+  stopPlaying();
+  player.index = Math.min(Math.max(index, first), last);
+  player.time = timeOf(player.index);
+  draw();
+}
+
+// Browsers limit how often a page may change its address, so playing and dragging name the moment only when they stop.
+const nameMoment = () => history.replaceState(null, "", `#step=${stepOf(player.index)}`);
+
+function goTo(index) {
+  show(index);
+  nameMoment();
+}
+
+function togglePlay() {
+  if (player.frame !== null) return goTo(player.index);
+  if (player.index === last) show(first);
+  control("play").textContent = "Pause";
+  let before = performance.now();
+  const advance = (now) => {
+    const elapsed = Math.min(Math.max(now - before, 0), 100);
+    before = now;
+    player.time += (elapsed / SPAN_PLAY_MS) * span * Number(control("speed").value);
+    // Skips silences, in which the diagram would be empty.
+    if (player.time - timeOf(player.index) > span / 2) player.time = Math.max(player.time, timeOf(player.index + 1) - span / 8);
+    player.index = Math.max(player.index, indexAt(player.time));
+    if (player.index === last) return goTo(last);
+    draw();
+    player.frame = requestAnimationFrame(advance);
+  };
+  player.frame = requestAnimationFrame(advance);
+}
+
+const ACTIONS = {
+  play: togglePlay,
+  back: () => goTo(player.index - 1),
+  step: () => goTo(player.index + 1),
+  previous: () => goTo(highlights.findLast((index) => index < player.index) ?? first),
+  next: () => goTo(highlights.find((index) => index > player.index) ?? last),
+  violation: () => goTo(indexOf(settings.opening)),
+};
+const KEYS = {
+  " ": ACTIONS.play, ArrowLeft: ACTIONS.back, ArrowRight: ACTIONS.step, p: ACTIONS.previous, n: ACTIONS.next,
+  Home: () => goTo(first), End: () => goTo(last),
+};
+
+function openFragment() {
+  const step = /^#step=(\d+)$/.exec(location.hash)?.[1];
+  show(indexOf(step === undefined ? settings.opening : Number(step)));
+}
+
+control("panels").classList.toggle("several", several);
+control("panels").style.setProperty("--panel-width", panels[0].replicas.length > 3 ? "540px" : "330px");
+control("panels").append(...panels.map(mountPanel));
+for (const caption of transcript) {
+  const link = element("a", "", clock(caption.time));
+  link.href = `#step=${stepOf(caption.index)}`;
+  caption.item = element("li");
+  caption.item.append(link, caption.text);
+  control("transcript").append(caption.item);
+}
+for (const [id, action] of Object.entries(ACTIONS)) control(id).addEventListener("click", action);
+control("violation").hidden = !settings.violated;
+Object.assign(control("slider"), { min: stepOf(first), max: stepOf(last) });
+control("slider").addEventListener("input", (event) => show(indexOf(Number(event.target.value))));
+control("slider").addEventListener("change", nameMoment);
+document.addEventListener("keydown", (event) => {
+  const action = KEYS[event.key] ?? KEYS[event.key.toLowerCase()];
+  // A focused control keeps the keys that operate it.
+  const isNative = event.target.matches("select") || (event.key === " " && event.target.matches("button, summary"));
+  if (!action || isNative || event.ctrlKey || event.altKey || event.metaKey) return;
+  event.preventDefault();
+  action();
+});
+addEventListener("hashchange", openFragment);
+addEventListener("resize", draw);
+openFragment();

@@ -1,0 +1,116 @@
+//! Encodes observations as compact JSON for `assets/player.js`, which has the matching decoder.
+//!
+//! An observation is a row `[code, microseconds since the previous row, panel, fields…]`. The panel is -1 for an event of every panel.
+//! Text is an index into a table of strings, and an arrival names its message by the distance back to that message's row.
+
+use crate::format::message_kind;
+use concur_core::Frontier;
+use concur_sim::{MachineStatus, Observation, ObservationKind};
+use std::collections::HashMap;
+use std::fmt::Write;
+
+/// Longer message descriptions are cut, since payloads would dominate the page's size.
+const MESSAGE_CHARS_MAX: usize = 96;
+
+/// The JSON arrays of rows and of strings.
+pub(crate) fn encode<'a>(observations: impl IntoIterator<Item = &'a Observation>) -> (String, String) {
+    let mut encoder = Encoder::default();
+    observations.into_iter().for_each(|observation| encoder.push(observation));
+    (format!("[{}]", encoder.rows), format!("[{}]", encoder.strings))
+}
+
+#[derive(Default)]
+struct Encoder {
+    rows: String,
+    count: usize,
+    at_us: u128,
+    strings: String,
+    indexes: HashMap<String, usize>,
+    /// The row of each message in flight, by panel and id.
+    in_flight: HashMap<(Option<usize>, u64), usize>,
+}
+
+impl Encoder {
+    fn push(&mut self, Observation { at, group, kind }: &Observation) {
+        let (code, fields) = match kind {
+            ObservationKind::Sent { id, from, to, message, delay } => {
+                self.in_flight.extend(delay.map(|_| ((*group, *id), self.count)));
+                let kind = message_kind(message);
+                let (kind, detail) = (self.string(kind), self.string(&abbreviate(&message[kind.len()..])));
+                (0, format!("{from},{to},{kind},{detail},{}", delay.map_or(-1, |delay| delay.as_micros() as i64)))
+            }
+            ObservationKind::Arrived { id, dropped } => {
+                let sent = self.in_flight.remove(&(*group, *id)).expect("a window keeps every message that is in flight at its start");
+                (1, format!("{},{}", self.count - sent, self.optional(*dropped)))
+            }
+            ObservationKind::State { node, view } => {
+                let (strategy, role) = (self.string(view.strategy), self.string(view.role));
+                let leader = view.leader.map_or(-1, |leader| leader as i64);
+                let (epoch, lanes) = (view.applied.epoch.0, lanes(&view.applied));
+                // A ballot may exceed the integers that JavaScript represents exactly.
+                let ballot = self.string(&view.ballot.to_string());
+                (2, format!("{node},{strategy},{role},{ballot},{leader},{},{epoch},{lanes}", view.undecided))
+            }
+            ObservationKind::Committed { node, epoch, run, value } => {
+                let value = self.optional(value.as_deref());
+                (3, format!("{node},{},{},{},{},{value}", epoch.0, run.first.lane.0, run.first.number, run.count))
+            }
+            ObservationKind::Applied { node, instance, value } => {
+                (4, format!("{node},{},{},{}", instance.lane.0, instance.number, self.string(value)))
+            }
+            ObservationKind::Transition { node, name } => (5, format!("{node},{}", self.string(name))),
+            ObservationKind::Request { node, operation, action } => {
+                (6, format!("{node},{},{}", self.string(operation), self.string(action)))
+            }
+            ObservationKind::Reply { node, operation, result } => {
+                let (value, error) = (result.as_ref().ok().and_then(Option::as_deref), result.as_ref().err().map(String::as_str));
+                (7, format!("{node},{},{},{}", self.string(operation), self.optional(value), self.optional(error)))
+            }
+            ObservationKind::Machine { node, status } => (8, format!("{node},{}", self.string(status_name(*status)))),
+            ObservationKind::Partition { links, clients } => {
+                let links: Vec<[usize; 2]> = links.iter().map(|&(from, to)| [from, to]).collect();
+                (9, format!("{links:?},{clients:?}").replace(' ', ""))
+            }
+            ObservationKind::Faults { active } => (10, self.string(&active.join("; ")).to_string()),
+            ObservationKind::Note { node, text } => (11, format!("{node},{}", self.string(text))),
+        };
+        let separator = if self.count == 0 { "" } else { "," };
+        let panel = group.map_or(-1, |group| group as i64);
+        let _ = write!(self.rows, "{separator}[{code},{},{panel},{fields}]", at.as_micros() - self.at_us);
+        (self.count, self.at_us) = (self.count + 1, at.as_micros());
+    }
+
+    fn string(&mut self, text: &str) -> usize {
+        if let Some(&index) = self.indexes.get(text) {
+            return index;
+        }
+        let index = self.indexes.len();
+        let _ = write!(self.strings, "{}{}", if index == 0 { "" } else { "," }, serde_json::Value::from(text));
+        self.indexes.insert(text.to_owned(), index);
+        index
+    }
+
+    fn optional(&mut self, text: Option<&str>) -> i64 {
+        text.map_or(-1, |text| self.string(text) as i64)
+    }
+}
+
+fn abbreviate(text: &str) -> String {
+    text.char_indices().nth(MESSAGE_CHARS_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}… [shortened]", &text[..end]))
+}
+
+/// For each lane `[applied below, start, end, start, end…]`.
+fn lanes(frontier: &Frontier) -> String {
+    let bounds = |lane: &concur_core::Lane| [lane.below].into_iter().chain(lane.beyond.iter().flat_map(|r| [r.start, r.end])).collect();
+    let lanes: Vec<Vec<u64>> = frontier.lanes.iter().map(bounds).collect();
+    format!("{lanes:?}").replace(' ', "")
+}
+
+fn status_name(status: MachineStatus) -> &'static str {
+    match status {
+        MachineStatus::Unused => "unused",
+        MachineStatus::Up => "up",
+        MachineStatus::Paused => "paused",
+        MachineStatus::Down => "down",
+    }
+}

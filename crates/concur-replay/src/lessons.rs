@@ -1,0 +1,90 @@
+//! Lessons: short scripts that run on the real protocols under every checker, with captions written from their observations.
+//!
+//! A strategy's traits select its scripts and introductions, so a new protocol of the registry gets its lessons without a change here.
+
+mod comparison;
+mod narration;
+mod script;
+mod strategy;
+
+use crate::format::escape_html;
+use crate::page::{Page, Panel, document, paragraph};
+use crate::window::Window;
+use concur_core::Strategy;
+use concur_sim::Observation;
+use script::{Recording, WARM_UP};
+
+pub use script::LessonError;
+
+/// One page of a course.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lesson {
+    /// The file name by which other pages link to it.
+    pub file_name: String,
+    /// Its title.
+    pub title: String,
+    /// Its result in a sentence or two, with figures from the run.
+    pub summary: String,
+    /// The page.
+    pub html: String,
+}
+
+/// Runs the lessons of `strategies` and returns their pages, which belong in one directory. The index comes first.
+///
+/// Each strategy gets three lessons. One more page compares a write under every registered strategy, and one compares the read levels under
+/// the first of `strategies`.
+///
+/// # Errors
+///
+/// Fails if a checker finds a violation, or if a protocol does not finish a step of a script in time.
+pub fn course(strategies: &[Strategy]) -> Result<Vec<Lesson>, LessonError> {
+    let mut sections = Vec::new();
+    for &strategy in strategies {
+        let third = if strategy.traits.has_leader { strategy::election } else { strategy::conflict };
+        sections.push((strategy.traits.title, vec![strategy::write(strategy)?, strategy::failure(strategy)?, third(strategy)?]));
+    }
+    let mut comparisons = vec![comparison::writes(concur_decision::registry())?];
+    comparisons.extend(strategies.first().copied().map(comparison::read_levels).transpose()?);
+    sections.push(("Comparisons", comparisons));
+    let sections: Vec<(&str, Vec<Lesson>)> =
+        sections.into_iter().map(|(title, drafts)| (title, drafts.into_iter().map(render).collect())).collect();
+    Ok([index(&sections)].into_iter().chain(sections.into_iter().flat_map(|(_, lessons)| lessons)).collect())
+}
+
+/// Merges a lesson's runs into one timeline, with a panel for each.
+fn render(draft: script::Draft) -> Lesson {
+    let script::Draft { file_name, title, introduction, summary, table_html, runs } = draft;
+    let (mut panels, mut timeline) = (Vec::new(), Vec::new());
+    for (panel, Recording { title, replicas, observations, captions }) in runs.into_iter().enumerate() {
+        timeline.extend(observations.into_iter().map(|observation| Observation { group: Some(panel), ..observation }));
+        panels.push(Panel { title, machines: replicas, captions });
+    }
+    timeline.sort_by_key(|observation| observation.at);
+    let shown = timeline.iter().filter(|observation| observation.at >= WARM_UP).count();
+    let mut window = Window::default();
+    timeline.into_iter().for_each(|observation| window.push(observation));
+    window.keep_last(shown);
+    let page = Page {
+        title: title.clone(),
+        header_html: format!("<nav><a href=\"index.html\">All lessons</a></nav>\n{}{table_html}", paragraph("intro", &introduction)),
+        panels,
+        origin: WARM_UP,
+        ..Page::default()
+    };
+    Lesson { file_name, title, summary, html: page.render(&window) }
+}
+
+fn index(sections: &[(&str, Vec<Lesson>)]) -> Lesson {
+    let title = "Consensus, step by step".to_owned();
+    let summary = "Each lesson runs Concur's real protocol code in the simulator. The captions and their figures come from that run.";
+    let mut body = paragraph("intro", summary);
+    for (heading, lessons) in sections {
+        body += &format!("<h2>{}</h2>\n<ul class=\"lessons\">\n", escape_html(heading));
+        for Lesson { file_name, title, summary, .. } in lessons {
+            let [file_name, title, summary] = [file_name, title, summary].map(|text| escape_html(text));
+            body += &format!("<li><a href=\"./{file_name}\">{title}</a><p>{summary}</p></li>\n");
+        }
+        body += "</ul>\n";
+    }
+    Lesson { file_name: "index.html".to_owned(), html: document(&title, &body), title, summary: summary.to_owned() }
+}

@@ -1,0 +1,107 @@
+//! Lessons that show several runs side by side on one clock.
+
+use super::script::{Draft, LessonError, Script, WARM_UP, cluster_led_by_first, describe_delays};
+use super::strategy::measure_write;
+use crate::format::{list, millis};
+use crate::page::table;
+use concur_core::{Freshness, Strategy};
+use std::time::Duration;
+
+/// The replica that the partition cuts off.
+const ISOLATED: usize = 2;
+const PARTITION_AT: Duration = Duration::from_millis(350);
+/// How long the client waits between its second write and its read. This exceeds the bound of the level `bounded`.
+const READ_DELAY: Duration = Duration::from_millis(1_200);
+
+/// The same write under every strategy.
+pub(super) fn writes(strategies: &[Strategy]) -> Result<Draft, LessonError> {
+    let (mut runs, mut rows, mut latencies, mut delays) = (Vec::new(), Vec::new(), Vec::new(), String::new());
+    for &strategy in strategies {
+        let (schedule, title) = (cluster_led_by_first(strategy)?, strategy.traits.title);
+        let write = measure_write(&schedule, 1, title)?;
+        rows.push(vec![title.to_owned(), millis(write.latency), millis(write.applied_everywhere), write.messages.to_string()]);
+        latencies.push(write.latency);
+        runs.push(write.run);
+        delays = describe_delays(&schedule);
+    }
+    let [fastest, slowest] = [latencies.iter().min(), latencies.iter().max()].map(|latency| millis(latency.copied().unwrap_or_default()));
+    Ok(Draft {
+        file_name: "compare-write.html".to_owned(),
+        title: "The same write under every strategy".to_owned(),
+        introduction: format!(
+            "A client writes at r1 of an idle cluster. Where there is a leader, it is r0. {delays} The counts leave out the kinds of \
+             message that the idle cluster sends too, such as heartbeats."
+        ),
+        summary: format!("On the same network, the answer takes between {fastest} and {slowest}."),
+        table_html: table(&["Strategy", "Answered", "Applied everywhere", "Messages"], &rows),
+        runs,
+    })
+}
+
+/// A read at a replica that a partition has cut off, at every level.
+pub(super) fn read_levels(strategy: Strategy) -> Result<Draft, LessonError> {
+    let schedule = cluster_led_by_first(strategy)?;
+    let (mut runs, mut rows, mut stale_levels) = (Vec::new(), Vec::new(), Vec::new());
+    for level in Freshness::ALL {
+        let mut script = Script::start(&schedule)?;
+        script.say(guarantee(level));
+        let client = script.act(|run| Ok(run.add_client()))?;
+        let old = script.act(|run| run.put(client, 0, 0))?;
+        script.wait_for_reply(&old, true)?;
+        script.wait_for_catch_up(0..schedule.replicas, 0)?;
+        let fresh = script.act(|run| run.get(client, ISOLATED, 0, level))?;
+        script.wait_for_reply(&fresh, true)?;
+        // The levels take different times, and the partition should begin at the same moment in every panel.
+        script.pause((WARM_UP + PARTITION_AT).saturating_sub(script.now()))?;
+        script.act(|run| run.set_isolated(ISOLATED, true))?;
+        script.say(format!("Every replica holds k0 = {old}. A partition now cuts r{ISOLATED} off from the others."));
+        let new = script.act(|run| run.put(client, 0, 0))?;
+        script.wait_for_reply(&new, true)?;
+        script.say(format!("The majority holds k0 = {new}, and r{ISOLATED} still holds {old}."));
+        script.pause(READ_DELAY)?;
+        let (asked_at, read) = (script.now(), script.act(|run| run.get(client, ISOLATED, 0, level))?);
+        let first = script.wait_for_reply(&read, false)?;
+        let last = script.wait_for_reply(&read, true)?;
+        let value = last.result.ok().flatten().ok_or_else(|| script.stalled("a value of the key"))?;
+        let age = if value == new { "current" } else { "stale" };
+        script.say(format!("The client reads the {age} value {value} from r{}. {}", last.node, guarantee(level)));
+        stale_levels.extend((value != new).then(|| level.to_string()));
+        let answer = first.result.err().unwrap_or_else(|| "answered".to_owned());
+        let first = format!("{answer} after {}", millis(first.at - asked_at));
+        rows.push(vec![level.to_string(), first, format!("{age} value from r{}", last.node)]);
+        runs.push(script.finish(&level.to_string())?);
+    }
+    let summary = if stale_levels.is_empty() {
+        "No level returns the stale value.".to_owned()
+    } else {
+        format!(
+            "The isolated replica returns a stale value at {}. At every other level the client gets the current one.",
+            list(stale_levels)
+        )
+    };
+    Ok(Draft {
+        file_name: "read-levels.html".to_owned(),
+        title: "A stale read during a partition, at each read level".to_owned(),
+        introduction: format!(
+            "A client writes k0 and reads it back. A partition isolates r{ISOLATED}, and the client writes k0 again. {} later it reads k0 at r{ISOLATED}, \
+             which has missed the second write. If the read fails, the client retries at any replica. The strategy is {}.",
+            millis(READ_DELAY),
+            strategy.traits.title
+        ),
+        summary,
+        table_html: table(&["Level", &format!("Read at r{ISOLATED}"), "The client gets"], &rows),
+        runs,
+    })
+}
+
+fn guarantee(level: Freshness) -> String {
+    let seen = match level {
+        Freshness::Strong => "every write that was acknowledged before it began".to_owned(),
+        Freshness::Bounded(age) => format!("every write that was acknowledged more than {} ago", millis(age)),
+        Freshness::Causal => "everything that its client has read or written".to_owned(),
+        Freshness::Monotonic => "everything that its client has read, but may miss the client's writes".to_owned(),
+        Freshness::ReadYourWrites => "everything that its client has written".to_owned(),
+        Freshness::Eventual => "a committed state, which may be old".to_owned(),
+    };
+    format!("At this level a read sees {seen}.")
+}

@@ -1,0 +1,203 @@
+//! `Script` is what all lessons share: a small cluster that has warmed up, ways to wait for an event, and the captions.
+
+use super::narration::narrate;
+use crate::format::{list, millis};
+use crate::page::Caption;
+use concur_core::Strategy;
+use concur_sim::{Observation, ObservationKind, ReplicaView, Schedule, ScriptedRun, Violation};
+use std::time::Duration;
+
+/// How long a cluster runs before its lesson begins, so that its first election is over.
+pub(super) const WARM_UP: Duration = Duration::from_secs(12);
+pub(super) const ELECTION: Duration = Duration::from_millis(600);
+const HEARTBEAT: Duration = Duration::from_millis(150);
+const SYNC: Duration = Duration::from_millis(4);
+/// How many seeds are tried when a lesson needs a certain outcome of random timeouts.
+pub(super) const SEEDS_MAX: u64 = 40;
+/// How long a script waits for any one event.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a lesson could not be written.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum LessonError {
+    /// A checker found a violation.
+    #[error("a lesson on {strategy} failed a check ({violation}); `concur check --strategy {strategy}` tests the protocol")]
+    Violation {
+        /// The strategy's name.
+        strategy: &'static str,
+        /// The violation.
+        violation: Violation,
+    },
+    /// An event that the script needs did not happen.
+    #[error("a lesson on {strategy} timed out waiting for {event}; `concur check --strategy {strategy}` tests the protocol")]
+    Stalled {
+        /// The strategy's name.
+        strategy: &'static str,
+        /// The missing event.
+        event: &'static str,
+    },
+}
+
+/// A lesson before it is rendered.
+pub(super) struct Draft {
+    pub(super) file_name: String,
+    pub(super) title: String,
+    pub(super) introduction: String,
+    pub(super) summary: String,
+    pub(super) table_html: String,
+    pub(super) runs: Vec<Recording>,
+}
+
+/// A finished script.
+pub(super) struct Recording {
+    pub(super) title: String,
+    pub(super) replicas: usize,
+    pub(super) observations: Vec<Observation>,
+    pub(super) captions: Vec<Caption>,
+}
+
+/// A replica's answer to a client.
+pub(super) struct Reply {
+    pub(super) at: Duration,
+    pub(super) node: usize,
+    pub(super) result: Result<Option<String>, String>,
+}
+
+/// A cluster whose links have different lengths, so that messages do not arrive at the same moment.
+pub(super) fn cluster(strategy: Strategy, replicas: usize, seed: u64) -> Schedule {
+    let mut schedule = Schedule::quiet(strategy, replicas, seed);
+    let one_way = |from: usize, to: usize| Duration::from_millis(if from == to { 0 } else { 10 + 10 * (from + to) as u64 });
+    schedule.network.one_way = (0..replicas).map(|from| (0..replicas).map(|to| one_way(from, to)).collect()).collect();
+    let tuning = &mut schedule.tuning;
+    (tuning.election, tuning.heartbeat, tuning.sync) = (ELECTION, HEARTBEAT, (SYNC, SYNC));
+    schedule
+}
+
+/// Three replicas, of which r0 leads if the strategy has a leader. Seeds are tried until r0 wins the first election, because a preferred
+/// leader would add an epoch change to the logs.
+pub(super) fn cluster_led_by_first(strategy: Strategy) -> Result<Schedule, LessonError> {
+    for seed in 1..=SEEDS_MAX {
+        let schedule = cluster(strategy, 3, seed);
+        if !strategy.traits.has_leader || Script::start(&schedule)?.leader()? == 0 {
+            return Ok(schedule);
+        }
+    }
+    Err(LessonError::Stalled { strategy: strategy.traits.name, event: "r0 to win an election" })
+}
+
+/// The link and disk delays of a cluster, as a sentence.
+pub(super) fn describe_delays(schedule: &Schedule) -> String {
+    let pairs = (0..schedule.replicas).flat_map(|from| (from + 1..schedule.replicas).map(move |to| (from, to)));
+    let links = pairs.map(|(from, to)| format!("{} (r{from}–r{to})", millis(schedule.network.one_way[from][to])));
+    format!("Messages take {}; a disk sync takes {}.", list(links), millis(schedule.tuning.sync.0))
+}
+
+pub(super) struct Script<'a> {
+    schedule: &'a Schedule,
+    run: ScriptedRun<'a>,
+    /// Each with the number of observations before it.
+    captions: Vec<(usize, Caption)>,
+}
+
+impl<'a> Script<'a> {
+    pub(super) fn start(schedule: &'a Schedule) -> Result<Self, LessonError> {
+        let run = ScriptedRun::start(schedule).map_err(|violation| violated(schedule, violation))?;
+        let mut script = Self { schedule, run, captions: Vec::new() };
+        script.pause(WARM_UP)?;
+        Ok(script)
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.run.now()
+    }
+
+    /// The observations since the warm-up.
+    pub(super) fn observations(&self) -> &[Observation] {
+        let all = self.run.observations();
+        &all[all.partition_point(|observation| observation.at < WARM_UP)..]
+    }
+
+    /// A replica's latest state.
+    pub(super) fn view(&self, replica: usize) -> Option<&ReplicaView> {
+        self.run.observations().iter().rev().find_map(|observation| match &observation.kind {
+            ObservationKind::State { node, view } if *node == replica => Some(view),
+            _ => None,
+        })
+    }
+
+    pub(super) fn leader(&self) -> Result<usize, LessonError> {
+        let leads = |node: &usize| self.view(*node).is_some_and(|view| view.role == "leader");
+        (0..self.schedule.replicas).find(leads).ok_or_else(|| self.stalled("a leader"))
+    }
+
+    /// Adds a caption at the present moment.
+    pub(super) fn say(&mut self, text: impl Into<String>) {
+        self.captions.push((self.run.observations().len(), Caption { at: self.now(), text: text.into() }));
+    }
+
+    /// Sends a request or injects a fault.
+    pub(super) fn act<T>(&mut self, action: impl FnOnce(&mut ScriptedRun<'a>) -> Result<T, Violation>) -> Result<T, LessonError> {
+        action(&mut self.run).map_err(|violation| violated(self.schedule, violation))
+    }
+
+    pub(super) fn pause(&mut self, duration: Duration) -> Result<(), LessonError> {
+        self.act(|run| run.run_for(duration))
+    }
+
+    /// Has a new client write key 0, and returns the operation's name.
+    pub(super) fn put(&mut self, node: usize) -> Result<String, LessonError> {
+        let client = self.run.add_client();
+        self.act(|run| run.put(client, node, 0))
+    }
+
+    /// The first observation since the warm-up that satisfies `is_awaited`. Lets time pass if there is none yet.
+    pub(super) fn wait_for(&mut self, event: &'static str, is_awaited: impl Fn(&Observation) -> bool) -> Result<Observation, LessonError> {
+        if let Some(past) = self.observations().iter().find(|observation| is_awaited(observation)) {
+            return Ok(past.clone());
+        }
+        self.act(|run| run.run_until(TIMEOUT, is_awaited))?.ok_or_else(|| self.stalled(event))
+    }
+
+    /// The first answer to an operation, or with `successful` its first answer that is not an error.
+    pub(super) fn wait_for_reply(&mut self, name: &str, successful: bool) -> Result<Reply, LessonError> {
+        let is_awaited = |observation: &Observation| matches!(&observation.kind, ObservationKind::Reply { operation, result, .. } if operation == name && (result.is_ok() || !successful));
+        match self.wait_for("an answer to a client", is_awaited)? {
+            Observation { at, kind: ObservationKind::Reply { node, result, .. }, .. } => Ok(Reply { at, node, result }),
+            _ => unreachable!("only a reply is awaited"),
+        }
+    }
+
+    /// Waits until each of `nodes` has applied everything that `source` has applied by now.
+    pub(super) fn wait_for_catch_up(&mut self, nodes: impl IntoIterator<Item = usize>, source: usize) -> Result<(), LessonError> {
+        let target = self.view(source).map(|view| view.applied.clone()).unwrap_or_default();
+        for replica in nodes {
+            self.wait_for("a replica to catch up", |observation| {
+                matches!(&observation.kind, ObservationKind::State { node, view } if *node == replica && view.applied.covers(&target))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Checks the run, and merges the script's captions with a narration of what the replicas did.
+    pub(super) fn finish(self, title: &str) -> Result<Recording, LessonError> {
+        let Self { schedule, run, captions: own } = self;
+        let observations = run.finish().map_err(|violation| violated(schedule, violation))?;
+        let mut sentences = [own, narrate(&observations, WARM_UP)].concat();
+        sentences.sort_by_key(|(index, _)| *index);
+        let sentences: Vec<Caption> = sentences.into_iter().map(|(_, caption)| caption).collect();
+        let join = |moment: &[Caption]| {
+            let texts: Vec<&str> = moment.iter().map(|caption| caption.text.as_str()).collect();
+            Caption { at: moment[0].at, text: texts.join(" ") }
+        };
+        let captions = sentences.chunk_by(|a, b| a.at.as_micros() == b.at.as_micros()).map(join).collect();
+        Ok(Recording { title: title.to_owned(), replicas: schedule.replicas, observations, captions })
+    }
+
+    pub(super) fn stalled(&self, event: &'static str) -> LessonError {
+        LessonError::Stalled { strategy: self.schedule.strategy.traits.name, event }
+    }
+}
+
+fn violated(schedule: &Schedule, violation: Violation) -> LessonError {
+    LessonError::Violation { strategy: schedule.strategy.traits.name, violation }
+}

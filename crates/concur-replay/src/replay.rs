@@ -1,0 +1,174 @@
+//! `Replay` records a schedule of the simulator as one page.
+
+use crate::format::{escape_html, millis, thousands};
+use crate::page::{Page, Panel, paragraph};
+use crate::window::Window;
+use concur_sim::{ObservationKind, Outcome, RecordedOutcome, Schedule, Verdict};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// How much of a violation's message is shown. Some checkers print whole histories.
+const VIOLATION_CHARS_MAX: usize = 2_000;
+
+/// A recorded run as a self-contained page.
+#[derive(Debug, Clone)]
+pub struct Replay {
+    /// The page.
+    pub html: String,
+    /// How the run ended.
+    pub outcome: Outcome,
+    /// How many steps the run has. A step is one observation, such as a message that is sent.
+    pub steps: u64,
+    /// The steps that the page contains, numbered from 1.
+    pub shown: Range<u64>,
+    /// The step at which the page opens.
+    pub opening_step: u64,
+}
+
+/// Bounds on a replay. A longer run is cut to a window around its violation, or to its end.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// The most steps that are kept in memory while recording.
+    pub steps_max: usize,
+    /// The page stays below this size, as long as that leaves room for the player and the window's initial state.
+    pub bytes_max: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { steps_max: 300_000, bytes_max: 10_000_000 }
+    }
+}
+
+impl Replay {
+    /// Runs a schedule and renders it within the default [`Limits`].
+    pub fn record(schedule: &Schedule) -> Self {
+        Self::record_within(schedule, Limits::default())
+    }
+
+    /// Runs a schedule and renders it within `limits`.
+    pub fn record_within(schedule: &Schedule, limits: Limits) -> Self {
+        let mut steps_max = limits.steps_max.max(1);
+        let mut recording = Recording::of(schedule, steps_max, u64::MAX);
+        let focus = recording.focus();
+        loop {
+            // A quarter of the window may follow the violation. Runs are deterministic, so a second one can stop recording there.
+            let last_step = focus.as_ref().map_or(u64::MAX, |focus| focus.step + steps_max as u64 / 4).max(steps_max as u64);
+            if last_step < recording.last_step() {
+                recording = Recording::of(schedule, steps_max, last_step);
+            }
+            recording.window.keep_last(steps_max);
+            let page = recording.page(schedule, focus.as_ref());
+            let html = page.render(&recording.window);
+            if html.len() < limits.bytes_max || steps_max == 1 {
+                let (shown, opening_step) = (recording.window.skipped() + 1..recording.last_step() + 1, page.opening_step);
+                return Self { html, outcome: recording.result.outcome, steps: recording.steps, shown, opening_step };
+            }
+            let fitting_share = 0.95 * limits.bytes_max as f64 / html.len() as f64;
+            steps_max = ((recording.window.events().len() as f64 * fitting_share) as usize).max(1);
+        }
+    }
+}
+
+struct Recording {
+    result: RecordedOutcome,
+    window: Window,
+    steps: u64,
+    /// The last step at which each client operation was requested or answered.
+    operations: BTreeMap<String, u64>,
+}
+
+/// The step that shows a violation, and why it was chosen.
+struct Focus {
+    step: u64,
+    explanation: String,
+}
+
+impl Recording {
+    fn of(schedule: &Schedule, steps_max: usize, last_step: u64) -> Self {
+        let (mut window, mut steps, mut operations) = (Window::default(), 0, BTreeMap::new());
+        let result = concur_sim::record(schedule, |observation| {
+            steps += 1;
+            if let ObservationKind::Request { operation, .. } | ObservationKind::Reply { operation, .. } = &observation.kind {
+                operations.insert(operation.clone(), steps);
+            }
+            if steps <= last_step {
+                window.push(observation);
+                window.keep_last(steps_max);
+            }
+        });
+        Self { result, window, steps, operations }
+    }
+
+    fn last_step(&self) -> u64 {
+        self.window.skipped() + self.window.events().len() as u64
+    }
+
+    fn focus(&self) -> Option<Focus> {
+        let Verdict::Violated(violation) = &self.result.outcome.verdict else { return None };
+        if self.result.interrupted {
+            return Some(Focus { step: self.steps, explanation: "The run stopped at this violation.".to_owned() });
+        }
+        let found = "A checker found this after the run, in the clients' histories.";
+        Some(match latest_operation(&violation.message, &self.operations) {
+            Some((step, name)) => Focus { step, explanation: format!("{found} The page opens at the last event of operation {name}.") },
+            None => Focus { step: self.steps, explanation: format!("{found} The page opens at the end.") },
+        })
+    }
+
+    fn page(&self, schedule: &Schedule, focus: Option<&Focus>) -> Page {
+        let Outcome { verdict, events, lasted, completed, fingerprint, .. } = &self.result.outcome;
+        let (events, lasted, completed) = (thousands(*events), millis(*lasted), thousands(*completed));
+        let summary = format!("{completed} operations and {events} simulator events in {lasted} of virtual time.");
+        let mut header_html = match verdict {
+            Verdict::Valid => paragraph("intro", &format!("{summary} No checker found a violation.")),
+            Verdict::Unknown(message) => paragraph("intro", &format!("{summary} A checker ran out of budget: {message}")),
+            Verdict::Violated(violation) => {
+                let mut message: String = violation.message.chars().take(VIOLATION_CHARS_MAX).collect();
+                if message.len() < violation.message.len() {
+                    message += "… [shortened]";
+                }
+                let explanation = focus.map_or("", |focus| &focus.explanation);
+                paragraph("violation", &format!("Violation ({}): {message}", violation.kind))
+                    + &paragraph("intro", &format!("{explanation} {summary}"))
+            }
+        };
+        if (self.window.events().len() as u64) < self.steps {
+            let [first, last, all] = [self.window.skipped() + 1, self.last_step(), self.steps].map(thousands);
+            let place = if focus.is_some() { "around the violation" } else { "at the end of the run" };
+            let notice = format!("The run is too long for one page. This page has steps {first} to {last} of {all}, {place}.");
+            header_html += &paragraph("notice", &notice);
+        }
+        let description = escape_html(&format!("{schedule}fingerprint {fingerprint:016x}"));
+        let groups = 1 + schedule.others.len();
+        let title = |group| if groups == 1 { String::new() } else { format!("Group {group}") };
+        Page {
+            title: format!("{}, seed {}", schedule.strategy.traits.title, schedule.seed),
+            header_html,
+            footer_html: format!("<details><summary>Schedule</summary><pre>{description}</pre></details>"),
+            panels: (0..groups).map(|group| Panel { title: title(group), machines: schedule.machines(), captions: Vec::new() }).collect(),
+            first_step: self.window.skipped(),
+            opening_step: focus.map_or(self.window.skipped(), |focus| focus.step),
+            violated: focus.is_some(),
+            ..Page::default()
+        }
+    }
+}
+
+/// The last step and the name of the latest operation that a checker's message mentions.
+fn latest_operation<'a>(message: &'a str, operations: &BTreeMap<String, u64>) -> Option<(u64, &'a str)> {
+    let words = message.split(|c: char| !c.is_alphanumeric() && c != '.').map(|word| word.trim_end_matches('.'));
+    words.filter_map(|word| Some((*operations.get(word)?, word))).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_violation_points_at_the_latest_operation_that_it_names() {
+        let operations = BTreeMap::from([("c0.1".to_owned(), 900), ("c0.12".to_owned(), 40), ("c1.3".to_owned(), 70)]);
+        assert_eq!(latest_operation("c0.12 returned before (c1.3), and is ordered after c1.3.", &operations), Some((70, "c1.3")));
+        assert_eq!(latest_operation("the states differ", &operations), None);
+    }
+}

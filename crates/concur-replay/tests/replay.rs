@@ -1,0 +1,187 @@
+//! Replays and lessons, checked through the pages that they produce. `tests/browser/check_replay.py` tests the player.
+
+use bytes::Bytes;
+use concur_core::{AnyEffect, AnyInput, AnyProtocol, Frontier, Inspection, Strategy, Ticket, Time, Traits};
+use concur_decision::registry;
+use concur_replay::{Lesson, Limits, Replay, course};
+use concur_sim::{Fault, ObservationKind, Operation, Options, Schedule, Verdict};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+static COURSE: LazyLock<Vec<Lesson>> = LazyLock::new(|| course(registry()).unwrap());
+
+fn embedded_data(html: &str) -> Value {
+    let (_, rest) = html.split_once("id=\"run\">").unwrap();
+    serde_json::from_str(rest.split_once("</script>").unwrap().0).unwrap()
+}
+
+fn lesson(file_name: &str) -> &'static Lesson {
+    COURSE.iter().find(|lesson| lesson.file_name == file_name).unwrap_or_else(|| panic!("there is no {file_name}"))
+}
+
+fn small_schedule(strategy: Strategy, seed: u64) -> Schedule {
+    let faults = vec![Fault::Kill, Fault::Split, Fault::Loss];
+    Schedule::draw(&Options { replicas: Some(3), faults, ..Options::new(strategy) }, seed)
+}
+
+/// A run of a protocol that ignores its log when it restarts.
+fn failing_schedule() -> Schedule {
+    let forgetful = Strategy {
+        recover: |mut boot, start, effects| {
+            boot.records.clear();
+            (registry()[0].recover)(boot, start, effects)
+        },
+        ..registry()[0]
+    };
+    let fails = |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(_));
+    (0..100).map(|seed| small_schedule(forgetful, seed)).find(fails).unwrap()
+}
+
+/// A protocol that allows every linearizable read at once.
+struct StaleReads(Box<dyn AnyProtocol>);
+
+impl AnyProtocol for StaleReads {
+    fn step(&mut self, now: Time, input: AnyInput, out: &mut Vec<AnyEffect>) {
+        match input {
+            AnyInput::Read { id, .. } => out.push(AnyEffect::ReadAt { id, frontier: Frontier::default() }),
+            other => self.0.step(now, other, out),
+        }
+    }
+    fn wake_at(&self) -> Option<Time> {
+        self.0.wake_at()
+    }
+    fn checkpoint(&self) -> Vec<Bytes> {
+        self.0.checkpoint()
+    }
+    fn inspect(&self) -> Inspection {
+        self.0.inspect()
+    }
+    fn persisted(&self) -> Ticket {
+        self.0.persisted()
+    }
+}
+
+#[test]
+fn recording_does_not_change_a_run() {
+    for (seed, &strategy) in (0..).zip(registry()) {
+        let schedule = Schedule::draw(&Options { groups: 1 + seed as usize % 2, ..Options::new(strategy) }, seed);
+        let mut in_flight = BTreeSet::new();
+        let recorded = concur_sim::record(&schedule, |observation| match observation.kind {
+            ObservationKind::Sent { id, delay: Some(_), .. } => assert!(in_flight.insert(id)),
+            ObservationKind::Arrived { id, .. } => assert!(in_flight.remove(&id), "message {id} arrives once, after it was sent"),
+            _ => {}
+        });
+        let (recorded, plain) = (recorded.outcome, concur_sim::run(&schedule));
+        assert_eq!((recorded.fingerprint, recorded.events, recorded.verdict), (plain.fingerprint, plain.events, plain.verdict));
+    }
+}
+
+#[test]
+fn same_seed_gives_same_page() {
+    let schedule = small_schedule(registry()[0], 1);
+    let replay = Replay::record(&schedule);
+    assert!(replay.html == Replay::record(&schedule).html);
+    assert_eq!((replay.shown, replay.opening_step), (1..replay.steps + 1, 0));
+    assert_eq!(embedded_data(&replay.html)["rows"].as_array().unwrap().len() as u64, replay.steps);
+    assert!(!replay.html.contains("too long for one page"));
+}
+
+#[test]
+fn failing_run_opens_at_its_violation() {
+    let replay = Replay::record_within(&failing_schedule(), Limits { steps_max: 100, ..Limits::default() });
+    let Verdict::Violated(violation) = &replay.outcome.verdict else { panic!("the run is valid") };
+    assert!(replay.html.contains(&format!("Violation ({})", violation.kind)) && replay.html.contains("around the violation"));
+    assert_eq!((replay.opening_step, replay.shown), (replay.steps, replay.steps - 99..replay.steps + 1));
+    assert_eq!(embedded_data(&replay.html)["settings"]["opening"], replay.steps);
+}
+
+#[test]
+fn violation_in_a_history_opens_at_its_operation_inside_the_window() {
+    let recover = |boot, start, effects: &mut _| Ok(Box::new(StaleReads((registry()[0].recover)(boot, start, effects)?)) as _);
+    let schedules = (0..100).map(|seed| small_schedule(Strategy { recover, ..registry()[0] }, seed));
+    let fails =
+        |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(found) if found.kind == "linearizability");
+    let replay = Replay::record_within(&schedules.into_iter().find(fails).unwrap(), Limits { steps_max: 100, ..Limits::default() });
+    assert!(replay.html.contains("opens at the last event of operation c"));
+    assert!(replay.shown.contains(&replay.opening_step) && replay.shown.end < replay.steps, "{:?}", replay.shown);
+    let data = embedded_data(&replay.html);
+    let row = data["settings"]["context"].as_u64().unwrap() + replay.opening_step - replay.shown.start;
+    assert_eq!(data["rows"][row as usize][0], 7, "the step is a reply");
+}
+
+#[test]
+fn long_run_is_cut_to_its_end_and_keeps_the_initial_state() {
+    let replay = Replay::record_within(&small_schedule(registry()[0], 1), Limits { bytes_max: 80_000, ..Limits::default() });
+    assert!(replay.html.len() < 80_000 && replay.html.contains("too long for one page"));
+    assert!(replay.shown.start > 1 && replay.shown.end == replay.steps + 1, "{:?}", replay.shown);
+    let data = embedded_data(&replay.html);
+    let context = &data["rows"].as_array().unwrap()[..data["settings"]["context"].as_u64().unwrap() as usize];
+    assert_eq!(context.iter().filter(|row| row[0] == 2).count(), 3, "one state for each replica");
+}
+
+#[test]
+fn hundred_thousand_events_fit_without_a_window() {
+    let mut schedule = Schedule::draw(&Options { replicas: Some(5), faults: Vec::new(), ..Options::new(registry()[0]) }, 1);
+    // An operation causes about 40 events at five replicas.
+    let repeats = 2_700_usize.div_ceil(schedule.operations());
+    for client in &mut schedule.clients {
+        let operations = client.operations.repeat(repeats).into_iter().zip(0..);
+        client.operations = operations.map(|(operation, number)| Operation { number, ..operation }).collect();
+    }
+    schedule.healed *= repeats as u32;
+    let replay = Replay::record(&schedule);
+    println!("{} events, {} steps, {} bytes", replay.outcome.events, replay.steps, replay.html.len());
+    assert!(replay.outcome.events >= 100_000);
+    assert!(replay.html.len() < 10_000_000 && replay.shown.start == 1, "{} bytes, steps {:?}", replay.html.len(), replay.shown);
+}
+
+#[test]
+fn names_stay_text() {
+    const NAME: &str = "</script><!--<img src=x>&\"";
+    let traits = Box::leak(Box::new(Traits { title: NAME, ..*registry()[0].traits }));
+    let strategy = Strategy { traits, describe: |_| format!("Kind {NAME}"), ..registry()[0] };
+    let replay = Replay::record(&small_schedule(strategy, 1));
+    assert!(embedded_data(&replay.html)["strings"].as_array().unwrap().contains(&Value::from(format!(" {NAME}"))));
+    for html in course(&[strategy]).unwrap().into_iter().map(|lesson| lesson.html).chain([replay.html]) {
+        assert!(!html.contains("<img") && !html.contains("<!--"));
+        assert_eq!(html.matches("</script>").count(), html.matches("<script").count());
+    }
+}
+
+#[test]
+fn every_strategy_has_three_lessons_and_the_index_links_all() {
+    assert_eq!(COURSE.len(), 3 * registry().len() + 3);
+    for Strategy { traits, .. } in registry() {
+        for topic in ["write", "failure", if traits.has_leader { "election" } else { "conflict" }] {
+            let data = embedded_data(&lesson(&format!("{}-{topic}.html", traits.name)).html);
+            assert!(data["settings"]["panels"][0]["captions"].as_array().unwrap().len() >= 4, "{} {topic}", traits.name);
+        }
+    }
+    assert!(COURSE[1..].iter().all(|lesson| COURSE[0].html.contains(&format!("href=\"./{}\"", lesson.file_name))));
+    let panels = &embedded_data(&lesson("compare-write.html").html)["settings"]["panels"];
+    assert_eq!(panels.as_array().unwrap().len(), registry().len());
+}
+
+#[test]
+fn elections_have_several_candidates() {
+    for Strategy { traits, .. } in registry().iter().filter(|strategy| strategy.traits.has_leader) {
+        assert!(lesson(&format!("{}-election.html", traits.name)).title.contains("contested"), "{}", traits.name);
+    }
+}
+
+#[test]
+fn write_at_a_leader_takes_one_round_trip_and_one_sync() {
+    for Strategy { traits, .. } in registry().iter().filter(|strategy| strategy.traits.has_leader) {
+        let summary = &lesson(&format!("{}-write.html", traits.name)).summary;
+        assert!(summary.contains("answer after 44 ms"), "{}: {summary}", traits.name);
+    }
+}
+
+#[test]
+fn only_levels_that_allow_it_read_a_stale_value() {
+    for &strategy in registry() {
+        let summary = course(&[strategy]).unwrap().pop().unwrap().summary;
+        assert!(summary.contains("stale value at monotonic and eventual."), "{}: {summary}", strategy.traits.name);
+    }
+}
