@@ -117,6 +117,23 @@ fn browser(options: &Options) -> Result<()> {
     command(tools::concur()?).args(["lab", "--seeds", &options.count.to_string(), "--dir"]).arg(&dir).run()?;
     script("tests/browser/check_page.py").arg(dir.join("report.html")).arg("--shots").arg(dir.join("screenshots")).run()?;
     println!("screenshots are in {}", dir.join("screenshots").display());
+    browser_replays()
+}
+
+/// Checks every lesson, a replay with one group, one with two, and a failing one.
+fn browser_replays() -> Result<()> {
+    let dir = target("replay");
+    command(tools::concur()?).args(["learn", "--dir"]).arg(&dir).run()?;
+    for groups in ["1", "2"] {
+        let page = dir.join(format!("groups-{groups}.html"));
+        command(tools::concur()?).args(["check", "--seed", "91", "--groups", groups, "--replay"]).arg(page).run()?;
+    }
+    line("cargo run --quiet --package concur-replay --example failing_run --").arg(dir.join("failing.html")).run()?;
+    let mut pages = std::fs::read_dir(&dir)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    pages.retain(|page| page.extension().is_some_and(|extension| extension == "html"));
+    pages.sort();
+    script("tests/browser/check_replay.py").args(pages).arg("--shots").arg(dir.join("screenshots")).run()?;
+    println!("screenshots are in {}", dir.join("screenshots").display());
     Ok(())
 }
 
