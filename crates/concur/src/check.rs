@@ -3,7 +3,8 @@
 //! Each check looks at one thing and says everything that is wrong with it; none hides another's findings. Only what the value
 //! itself shows is looked at: the disk and the network come when a node starts.
 
-use crate::{Finding, Invalid, Network, Order, Prediction, Quorums, System};
+use crate::regions::identity;
+use crate::{Finding, Invalid, Network, Order, Prediction, Quorums, RoundTripSource, System};
 use concur_core::{Family, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, show_duration as show};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -272,7 +273,7 @@ fn weights(system: &System, out: &mut Vec<Finding>) {
 
 fn regions(system: &System, out: &mut Vec<Finding>) {
     for (i, member) in system.members.iter().enumerate() {
-        if member.region.is_empty() || system.regions.contains_key(&member.region) {
+        if member.region.is_empty() || system.knows_region(&member.region) {
             continue;
         }
         let known = system.regions.keys().map(String::as_str);
@@ -293,13 +294,13 @@ fn lead(system: &System, out: &mut Vec<Finding>) {
             let what = format!("`{name}` is listed twice");
             let why = "the list is in order of preference, and a name has one place in it";
             out.push(Finding::error("C018", field, what, why, "remove one of the two"));
-        } else if !is_member && !system.regions.contains_key(name) {
+        } else if !is_member && !system.knows_region(name) {
             let names = members.iter().map(|member| member.name.as_str()).chain(system.regions.keys().map(String::as_str));
             let guess = nearest(name, names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
             let what = format!("`{name}` is neither a region nor a member{guess}");
             let why = "whoever is elected would lead, wherever it is";
             out.push(Finding::error("C018", field, what, why, "correct the name, or list the member or the region"));
-        } else if !is_member && !members.iter().any(|member| member.region == *name) {
+        } else if !is_member && !members.iter().any(|member| identity(&member.region) == identity(name)) {
             let what = format!("no member is in the region `{name}`");
             out.push(Finding::warning("C053", field, what, "nobody there votes, so nobody there can lead", "name a region with members"));
         }
@@ -317,7 +318,7 @@ fn links(system: &System, out: &mut Vec<Finding>) {
     let mut seen = BTreeMap::new();
     for (i, link) in system.links.iter().enumerate() {
         let (a, b) = (&link.between.0, &link.between.1);
-        for name in [a, b].into_iter().filter(|name| !name.is_empty() && !system.regions.contains_key(*name)) {
+        for name in [a, b].into_iter().filter(|name| !name.is_empty() && !system.knows_region(name)) {
             let what = format!("the region `{name}` has no `[regions]` table");
             let why = "the round trip of a misspelt region would leave the real one unknown";
             out.push(Finding::error(
@@ -328,10 +329,12 @@ fn links(system: &System, out: &mut Vec<Finding>) {
                 format!("add `[regions.{name}]`, or correct the name"),
             ));
         }
-        let pair = if a <= b { (a, b) } else { (b, a) };
-        if let Some(first) = seen.insert(pair, i) {
+        if let Some(first) = seen.insert(crate::round_trips::pair(a, b), i) {
             let what = format!("the round trip between `{a}` and `{b}` is given twice (numbers {} and {})", first + 1, i + 1);
-            out.push(Finding::error("C033", format!("link[{i}]"), what, "Concur cannot tell which one is right", "remove one of the two"));
+            let (c, d) = (&system.links[first].between.0, &system.links[first].between.1);
+            // Links under two spellings of one region do not keep a member from starting: the first one counts.
+            let finding = if (a, b) == (c, d) || (a, b) == (d, c) { Finding::error } else { Finding::warning };
+            out.push(finding("C033", format!("link[{i}]"), what, "Concur cannot tell which one is right", "remove one of the two"));
         }
     }
     if !system.links.is_empty() && crate::predict::round_trips(system).is_none() {
@@ -367,18 +370,35 @@ fn security(system: &System, out: &mut Vec<Finding>) {
 }
 
 fn goals(system: &System, out: &mut Vec<Finding>) {
-    if let (Some(goal), Some(bounds)) = (system.goals.write_latency, crate::predict::physical_bounds(system)) {
-        if let Some((member, bound)) = bounds.into_iter().filter(|(_, bound)| *bound > goal).max_by_key(|(_, bound)| *bound) {
-            let what = format!("{} is impossible: the nearest quorum is {} away from {member}", show(goal), show(bound));
-            let why = "no strategy commits a write before a quorum has answered";
-            let fix = format!("allow {} or more, or place members closer to one another", show(bound));
-            out.push(Finding::error("C032", "goals.write_latency", what, why, fix));
-        } else {
-            unmet(system, goal, out);
-        }
+    if let Some(goal) = system.goals.write_latency {
+        latency_goal(system, goal, out);
     }
     if system.goals.regions_lost > 0 {
         survive(system, out);
+    }
+}
+
+fn latency_goal(system: &System, goal: Duration, out: &mut Vec<Finding>) {
+    let Some((bounds, source)) = crate::predict::physical_bounds(system) else {
+        let what = format!("the write latency of {} is unchecked: the round trips between the members are unknown", show(goal));
+        let why = "the latency of a write follows from the round trips";
+        let fix = "give every member a cloud's region, such as `eu-central-1`, or add `[[link]]` tables";
+        return out.push(Finding::warning("C037", "goals.write_latency", what, why, fix));
+    };
+    let Some((member, bound)) = bounds.into_iter().filter(|(_, bound)| *bound > goal).max_by_key(|(_, bound)| *bound) else {
+        return unmet(system, goal, out);
+    };
+    let what = format!("{} is impossible: the nearest quorum is {} away from {member}", show(goal), show(bound));
+    let why = "no strategy commits a write before a quorum has answered";
+    let fix = format!("allow {} or more, or place members closer to one another", show(bound));
+    out.push(by_source(Finding::error("C032", "goals.write_latency", what, why, fix), source));
+}
+
+/// Turns an error into a warning if it rests on the catalog's round trips: the user's own network may be faster.
+fn by_source(finding: Finding, source: RoundTripSource) -> Finding {
+    match source {
+        RoundTripSource::Given => finding,
+        _ => Finding { severity: crate::Severity::Warning, what: format!("{}, by round trips {source}", finding.what), ..finding },
     }
 }
 
@@ -418,7 +438,10 @@ fn survive(system: &System, out: &mut Vec<Finding>) {
         );
         let why = "one of two regions always has at least half of the votes";
         let fix = format!("spread the voters over at least {} regions, none with half of the votes", 2 * system.goals.regions_lost + 1);
-        out.push(Finding::error("C030", "goals.regions_lost", what, why, fix));
+        let spellings: std::collections::BTreeSet<&String> = system.members.iter().map(|member| &member.region).collect();
+        // A member must still start if only the catalog knows that two of the file's regions are one.
+        let finding = if spellings.len() > regions.len() { Finding::warning } else { Finding::error };
+        out.push(finding("C030", "goals.regions_lost", what, why, fix));
     }
 }
 
@@ -472,12 +495,13 @@ fn timeouts(system: &System, out: &mut Vec<Finding>) {
         let why = "one late or lost heartbeat could start a needless election";
         out.push(Finding::warning("C043", "timeouts.heartbeat", what, why, "make `election` ten times `heartbeat`"));
     }
-    let Some(farthest) = crate::predict::round_trips(system).and_then(|t| t.into_iter().flatten().max()) else { return };
+    let Some((table, source)) = crate::predict::round_trips(system) else { return };
+    let farthest = table.into_iter().flatten().max().unwrap_or_default();
     if timeouts.election <= farthest {
         let what = format!("the election timeout ({}) is not above the longest round trip ({})", show(timeouts.election), show(farthest));
         let why = "a candidate would give up before its votes arrive, so that no leader may ever be elected";
         let fix = format!("make `election` at least ten round trips: {}", show(farthest * 10));
-        out.push(Finding::error("C041", "timeouts.election", what, why, fix));
+        out.push(by_source(Finding::error("C041", "timeouts.election", what, why, fix), source));
     } else if timeouts.election < farthest * 5 {
         let what =
             format!("the election timeout ({}) is below five times the longest round trip ({})", show(timeouts.election), show(farthest));
@@ -574,8 +598,9 @@ fn jurisdiction(system: &System, i: usize, member: &crate::Member, field: String
     if namespace.jurisdiction.is_empty() {
         return;
     }
-    let law = system.regions.get(&member.region).map_or("", |r| r.jurisdiction.as_str());
-    if law != namespace.jurisdiction {
+    if !system.is_in_jurisdiction(&member.region, &namespace.jurisdiction) {
+        let country = || crate::regions::find(&member.region).map(|region| region.country);
+        let law = system.stated_jurisdiction(&member.region).or_else(country).unwrap_or_default();
         let place = if law.is_empty() { "no known jurisdiction".to_string() } else { format!("the jurisdiction {law}") };
         let what = format!("{} is in {place}, and the data of `{}` must stay in {}", member.name, namespace.name, namespace.jurisdiction);
         let why = "every voter has a full copy of the data";

@@ -172,12 +172,14 @@ const EXPLANATIONS: &[Explanation] = &[
     e(
         "C033",
         "a link that cannot be used",
-        "Each `[[link]]` gives the round trip between two regions that have a `[regions]` table, or within one.",
+        "Each `[[link]]` gives the round trip between two regions, or within one. A region is one of AWS, Google Cloud or Azure, or \
+       the file names it under `[regions]`, `[clients]` or `[candidates]`.",
     ),
     e(
         "C034",
         "round trips are missing",
-        "Predictions need the round trips between all members' regions. Within a region the round trip is 0 unless a `[[link]]` gives another.",
+        "Predictions need the round trips between all members' regions. Those between cloud regions are built in. \
+       Within a region the round trip is 0 unless a `[[link]]` gives another.",
     ),
     e(
         "C035",
@@ -191,6 +193,12 @@ const EXPLANATIONS: &[Explanation] = &[
         "With `accept` 1, a write is acknowledged when it is on one disk. With `prepare` 1, one voter alone answers what was committed. \
        Both are correct if the other phase needs all voters. But writes that are on one disk only are lost with it, and a member that starts \
        from an old copy of its disk can go on alone: the others refuse it only once they connect.",
+    ),
+    e(
+        "C037",
+        "a goal is unchecked",
+        "`write_latency` can be checked only if the round trips between all members are known: from `[[link]]` tables, or because the \
+       members are in several regions of AWS, Google Cloud or Azure.",
     ),
     e(
         "C040",
@@ -313,20 +321,26 @@ const EXPLANATIONS: &[Explanation] = &[
     ),
     e(
         "C080",
-        "a fear that cannot be looked into",
-        "Each `[[fear]]` names one thing that goes wrong: regions that fail together (`lose`), two that do not reach each other (`cut`), \
+        "an invalid failure scenario",
+        "Each `[[failure]]` names one fault: regions that fail together (`lose`), two that do not reach each other (`cut`), \
        machines or disks of a region that take ten times as long (`slow`, `slow_disk`).",
     ),
     e(
         "C081",
         "a region without distances",
-        "`concur lab` knows the round trips between the regions of AWS and of Google Cloud by their names. For other places, give each \
-       pair of regions a `[[link]]` with its `round_trip`.",
+        "`concur lab` knows the round trips between the regions of AWS, Google Cloud and Azure by their names. For other places, give each \
+       pair of regions a `[[link]]` with its `round_trip`, or pass a table with `--topology`.",
     ),
     e(
         "C082",
-        "nothing to choose from",
-        "No placement has so many replicas, or none of the strategies that may be chosen, keeps what the file asks for. Allow more \
-       regions, other numbers of replicas, or strategies under `[candidates]`.",
+        "no candidate meets the constraints",
+        "No placement of the allowed strategies meets the goals, the jurisdictions and the failure scenarios together. The message gives \
+       the best reachable figure. Allow more regions, replicas or strategies under `[candidates]`, or relax a goal.",
+    ),
+    e(
+        "C083",
+        "the scenario exceeds a limit",
+        "The workload is more than any candidate carries, or the scenario has more regions, placements, namespaces or failures than the \
+       lab compares in about a minute. The message gives the limit.",
     ),
 ];

@@ -37,6 +37,8 @@ mod explain;
 mod finding;
 mod predict;
 mod read;
+pub mod regions;
+mod round_trips;
 mod run;
 mod scenario;
 mod security;
@@ -69,8 +71,11 @@ pub use explain::{Explanation, explain, explanations};
 pub use finding::{Finding, Invalid, Place, Severity};
 pub use predict::{Latency, Prediction};
 pub use read::Document;
+pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use run::RunError;
-pub use scenario::{Candidates, Fear, Scenario, Workload};
+#[doc(hidden)]
+pub use scenario::FailureScenario as Fear;
+pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};
 pub use security::Security;
 #[cfg(feature = "serve")]
 pub use serve::Serving;

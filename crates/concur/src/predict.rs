@@ -1,10 +1,11 @@
-//! What to expect of a system before it runs: losses survived, and latencies where round trips are given.
+//! What to expect of a system before it runs: losses survived, and latencies where round trips are known.
 //!
 //! Latencies are the closed forms at rest of the strategy's [`Delay`](concur_core::Delay): no queueing, disk or processor time, a
 //! stable leader, no collisions unless said. Load is not predicted.
 
-use crate::System;
 use crate::check::DURATION_MAX;
+use crate::regions::identity;
+use crate::{RoundTripSource, RoundTrips, System};
 use concur_core::{Phase, QuorumSystem, ReplicaSet};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +29,8 @@ pub struct Prediction {
     pub leader: Option<String>,
     /// Whether [`System::lead`] makes that member lead. Otherwise whoever is elected leads.
     pub leader_preferred: bool,
+    /// The least reliable source of the round trips behind the latencies.
+    pub source: Option<RoundTripSource>,
 }
 
 /// How long a write takes from one region.
@@ -56,7 +59,8 @@ pub(crate) fn predict(system: &System) -> Prediction {
         let survives = quorums.is_quorum(Phase::Prepare, left) && quorums.is_quorum(Phase::Accept, left);
         if survives { &mut prediction.regions_survived } else { &mut prediction.regions_needed }.push(region);
     }
-    if let Some(table) = round_trips(system) {
+    if let Some((table, source)) = round_trips(system) {
+        prediction.source = Some(source);
         latencies(system, &quorums, &table, &mut prediction);
     }
     prediction
@@ -67,27 +71,31 @@ pub(crate) fn regions(system: &System) -> BTreeMap<String, ReplicaSet> {
     let mut regions: BTreeMap<String, ReplicaSet> = BTreeMap::new();
     for (i, member) in system.numbered_members().iter().enumerate().take(concur_core::REPLICAS_MAX) {
         if !member.region.is_empty() {
-            regions.entry(member.region.clone()).or_default().insert(concur_core::ReplicaId(i as u8));
+            let spelling = regions.keys().find(|name| identity(name) == identity(&member.region)).unwrap_or(&member.region);
+            regions.entry(spelling.clone()).or_default().insert(concur_core::ReplicaId(i as u8));
         }
     }
     regions
 }
 
-/// Round trips between members, if all are known. Within a region 0 unless a link says otherwise.
-pub(crate) fn round_trips(system: &System) -> Option<Vec<Vec<Duration>>> {
-    if system.links.is_empty() {
-        return None;
+/// Round trips between members, if all are known, and their least reliable source. Within a region 0 unless a link says otherwise.
+pub(crate) fn round_trips(system: &System) -> Option<(Vec<Vec<Duration>>, RoundTripSource)> {
+    let (members, known) = (system.numbered_members(), RoundTrips::new(&system.links));
+    let mut source = (!system.links.is_empty()).then_some(RoundTripSource::Given);
+    let mut table = vec![vec![Duration::ZERO; members.len()]; members.len()];
+    for (i, a) in members.iter().enumerate() {
+        for (j, b) in members.iter().enumerate().filter(|(j, _)| *j != i) {
+            match known.between(&a.region, &b.region) {
+                Some(round_trip) => {
+                    table[i][j] = round_trip.time.min(DURATION_MAX);
+                    source = source.max(Some(round_trip.source));
+                }
+                None if identity(&a.region) == identity(&b.region) => {}
+                None => return None,
+            }
+        }
     }
-    let members = system.numbered_members();
-    let between = |a: &str, b: &str| {
-        let link = system.links.iter().find(|l| (l.between.0 == a && l.between.1 == b) || (l.between.0 == b && l.between.1 == a));
-        link.map(|l| l.round_trip.min(DURATION_MAX)).or((a == b).then_some(Duration::ZERO))
-    };
-    let row = |i: usize| {
-        let to = |j: usize| if i == j { Some(Duration::ZERO) } else { between(&members[i].region, &members[j].region) };
-        (0..members.len()).map(to).collect::<Option<Vec<_>>>()
-    };
-    (0..members.len()).map(row).collect()
+    Some((table, source?))
 }
 
 fn latencies(system: &System, quorums: &QuorumSystem, table: &[Vec<Duration>], prediction: &mut Prediction) {
@@ -107,15 +115,15 @@ fn latencies(system: &System, quorums: &QuorumSystem, table: &[Vec<Duration>], p
 }
 
 /// The least time in which any strategy can decide for each member: until the nearest quorum could answer.
-pub(crate) fn physical_bounds(system: &System) -> Option<Vec<(String, Duration)>> {
-    let table = round_trips(system)?;
+pub(crate) fn physical_bounds(system: &System) -> Option<(Vec<(String, Duration)>, RoundTripSource)> {
+    let (table, source) = round_trips(system)?;
     let quorums = system.quorum_system();
     let bound = |i: usize| concur_core::nearest(&quorums, Phase::Accept, &table[i]);
-    Some(system.numbered_members().iter().enumerate().map(|(i, m)| (m.name.clone(), bound(i))).collect())
+    Some((system.numbered_members().iter().enumerate().map(|(i, m)| (m.name.clone(), bound(i))).collect(), source))
 }
 
 impl System {
-    /// What to expect: latencies where round trips are given, and the losses survived.
+    /// What to expect: latencies where round trips are known, and the losses survived.
     pub fn predict(&self) -> Prediction {
         crate::predict::predict(self)
     }

@@ -6,12 +6,13 @@
 mod scenario;
 
 use crate::check::{self, nearest};
-use crate::{Execution, Security, TlsOptions, Transport, Version, Volume};
+use crate::{Bandwidth, Execution, Security, TlsOptions, Transport, Version, Volume};
 use crate::{
     Finding, Invalid, Level, Link, Member, Namespace, Network, Order, PeerManagement, Place, Prediction, Quorums, Region, Scenario, System,
 };
 use concur_core::{Freshness, parse_duration, parse_size};
 use concur_decision::DecisionMaking;
+use scenario::NamespaceTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -210,9 +211,16 @@ impl<'t> Reading<'t> {
         if let Some(section) = self.table(&mut top, "regions") {
             system.regions = self.regions(section);
         }
-        system.links = self.tables(&mut top, "link").into_iter().map(|s| self.link(s)).collect();
-        system.namespaces = self.tables(&mut top, "namespace").into_iter().map(|s| self.namespace(s)).collect();
-        let scenario = self.scenario(&mut top);
+        let mut bandwidths = Vec::new();
+        system.links = self.links(&mut top, &mut bandwidths);
+        let (namespaces, tables): (_, Vec<_>) = self.tables(&mut top, "namespace").into_iter().map(|s| self.namespace(s)).unzip();
+        system.namespaces = namespaces;
+        let scenario = Scenario { bandwidths, ..self.scenario(&mut top, tables) };
+        // A link may name any region of the scenario.
+        let linked: BTreeSet<&String> = system.links.iter().flat_map(|link| [&link.between.0, &link.between.1]).collect();
+        let missing: Vec<String> =
+            scenario.region_names().filter(|name| linked.contains(name) && !system.knows_region(name)).cloned().collect();
+        system.regions.extend(missing.into_iter().map(|name| (name, Region::default())));
         self.finish(top);
         (system, scenario)
     }
@@ -346,31 +354,53 @@ impl<'t> Reading<'t> {
         member
     }
 
-    fn link(&mut self, mut section: Section<'t>) -> Link {
-        let mut link = Link { between: Default::default(), round_trip: Duration::ZERO };
-        let mut between = Vec::new();
-        self.texts(&mut section, "between", &mut between);
-        match <[String; 2]>::try_from(between) {
-            Ok([a, b]) => link.between = (a, b),
-            Err(_) => self.mistyped(section.field("between"), "a list of two regions' names"),
+    /// Reads the links that give a round trip, and the bandwidths of all.
+    fn links(&mut self, top: &mut Section<'t>, bandwidths: &mut Vec<Bandwidth>) -> Vec<Link> {
+        let is_bandwidth_only = |section: &Section<'t>| section.has("bandwidth") && !section.has("round_trip");
+        let mut sections: Vec<_> =
+            self.tables(top, "link").into_iter().map(|section| (self.spans.remove(&section.path), section)).collect();
+        // Findings name a link by its index in `System::links`.
+        sections.sort_by_key(|(_, section)| is_bandwidth_only(section));
+        let mut links = Vec::new();
+        for (index, (span, mut section)) in sections.into_iter().enumerate() {
+            section.path = format!("link[{index}]");
+            self.spans.extend(span.map(|span| (section.path.clone(), span)));
+            let mut names = Vec::new();
+            self.texts(&mut section, "between", &mut names);
+            let between = <[String; 2]>::try_from(names).ok().map(|[a, b]| (a, b));
+            if between.is_none() && (section.has("between") || !is_bandwidth_only(&section)) {
+                self.mistyped(section.field("between"), "a list of two regions' names");
+            }
+            let mut round_trip = Duration::ZERO;
+            self.duration(&mut section, "round_trip", &mut round_trip);
+            if !section.has("round_trip") && !section.has("bandwidth") {
+                self.missing(&section, "round_trip");
+            }
+            bandwidths.extend(self.bandwidth(&mut section).map(|bits_per_second| Bandwidth { between: between.clone(), bits_per_second }));
+            if !is_bandwidth_only(&section) {
+                links.push(Link { between: between.unwrap_or_default(), round_trip });
+            }
+            self.finish(section);
         }
-        if !self.duration(&mut section, "round_trip", &mut link.round_trip) && !section.has("round_trip") {
-            self.missing(&section, "round_trip");
-        }
-        self.finish(section);
-        link
+        links
     }
 
-    fn namespace(&mut self, mut section: Section<'t>) -> Namespace {
+    fn namespace(&mut self, mut section: Section<'t>) -> (Namespace, NamespaceTables<'t>) {
         let mut namespace = Namespace::new("");
         self.needed_text(&mut section, "name", &mut namespace.name);
         namespace.decision_making = self.strategy(&mut section);
         self.word(&mut section, "order", ORDERS, &mut namespace.order);
         self.texts(&mut section, "members", &mut namespace.members);
-        self.reads(&mut section, &mut namespace);
+        self.read_level(&mut section, "reads", &mut namespace.reads, &mut namespace.freshness);
         self.text(&mut section, "jurisdiction", &mut namespace.jurisdiction);
+        let tables = NamespaceTables {
+            name: namespace.name.clone(),
+            order: section.has("order").then_some(namespace.order),
+            clients: self.table(&mut section, "clients"),
+            workload: self.table(&mut section, "workload"),
+        };
         self.finish(section);
-        namespace
+        (namespace, tables)
     }
 
     fn strategy(&mut self, section: &mut Section<'t>) -> Option<DecisionMaking> {
@@ -545,15 +575,15 @@ impl<'t> Reading<'t> {
         }
     }
 
-    fn reads(&mut self, section: &mut Section<'t>, into: &mut Namespace) {
-        let Some((field, value)) = self.value(section, "reads") else { return };
+    fn read_level(&mut self, section: &mut Section<'t>, key: &'static str, level: &mut Level, freshness: &mut Option<Freshness>) {
+        let Some((field, value)) = self.value(section, key) else { return };
         let Some(text) = value.as_str() else { return self.mistyped(field, "a string in quotation marks") };
         let names = Freshness::ALL.map(|level| (level.to_string(), level));
         let words = names.each_ref().map(|(name, level)| (name.as_str(), *level));
         match text.parse().ok().or_else(|| self.one_of(field, text, &words)) {
-            Some(Freshness::Strong) => into.reads = Level::Strong,
-            Some(Freshness::Eventual) => into.reads = Level::Eventual,
-            level => into.freshness = level,
+            Some(Freshness::Strong) => (*level, *freshness) = (Level::Strong, None),
+            Some(Freshness::Eventual) => (*level, *freshness) = (Level::Eventual, None),
+            other => *freshness = other,
         }
     }
 
@@ -610,7 +640,10 @@ const ALSO_CALLED: &[(&str, &str)] = &[
     ("rtt", "round_trip"),
     ("latency", "round_trip"),
     ("level", "reads"),
+    ("consistency", "level"),
     ("consistency", "reads"),
+    ("failures", "failure"),
+    ("hot_clients", "conflicting_clients"),
 ];
 
 /// Whether two words are the same but for capitals, spaces and hyphens.

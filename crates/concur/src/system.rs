@@ -1,6 +1,7 @@
 //! The description of a replicated system, as plain data.
 
 use crate::Security;
+use crate::regions::{self, identity};
 use concur_core::{Freshness, Level};
 use concur_core::{QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 use concur_decision::DecisionMaking;
@@ -311,7 +312,25 @@ impl System {
 
     /// The place of a member, or of its region, in `lead`.
     pub(crate) fn preference(&self, member: &Member) -> Option<usize> {
-        self.lead.iter().position(|name| *name == member.name || *name == member.region)
+        self.lead.iter().position(|name| *name == member.name || identity(name) == identity(&member.region))
+    }
+
+    /// Whether a region lies in a jurisdiction: by its `[regions]` table if that names one, or else by the [catalog](crate::regions).
+    pub fn is_in_jurisdiction(&self, region: &str, jurisdiction: &str) -> bool {
+        match self.stated_jurisdiction(region) {
+            Some(stated) => stated.eq_ignore_ascii_case(jurisdiction),
+            None => regions::find(region).is_some_and(|region| region.is_in(jurisdiction)),
+        }
+    }
+
+    pub(crate) fn stated_jurisdiction(&self, region: &str) -> Option<&str> {
+        let spellings = self.regions.iter().filter(|(name, _)| identity(name) == identity(region)).map(|(_, region)| region);
+        self.regions.get(region).into_iter().chain(spellings).map(|region| region.jurisdiction.as_str()).find(|stated| !stated.is_empty())
+    }
+
+    /// Whether the file or the catalog has this region.
+    pub(crate) fn knows_region(&self, region: &str) -> bool {
+        self.regions.contains_key(region) || regions::find(region).is_some()
     }
 
     /// The quorums of the default namespace.

@@ -1,6 +1,6 @@
 //! A system as the TOML file that describes it. What has its default is left out, and reading the file gives the same system again.
 
-use crate::{Limits, Network, Order, PeerManagement, Quorums, System, Timeouts, TlsOptions};
+use crate::{FailureScenario, Limits, Network, Order, PeerManagement, Quorums, Scenario, System, Timeouts, TlsOptions, Workload};
 use concur_core::{Level, parse_duration, show_duration};
 use concur_network::Volume;
 use std::fmt::Write;
@@ -46,6 +46,31 @@ impl File {
         self.put(key, &values, &&[][..], |values| list(values));
     }
 
+    fn clients(&mut self, heading: &str, clients: &[(String, f64)]) {
+        self.table(heading);
+        clients.iter().for_each(|(region, share)| self.raw(&key(region), share));
+    }
+
+    /// A workload, without the values that it inherits.
+    fn workload(&mut self, heading: &str, workload: &Workload, inherited: &Workload) {
+        self.table(heading);
+        self.raw("clients", workload.clients);
+        if let Some(rate) = workload.rate {
+            self.raw("rate", rate);
+        }
+        self.put("reads", &workload.reads, &inherited.reads, f64::to_string);
+        self.put("level", &workload.read_level(), &inherited.read_level(), |level| quoted(&level.to_string()));
+        self.put("conflicts", &workload.conflicts, &inherited.conflicts, f64::to_string);
+        self.put("conflicting_clients", &workload.conflicting_clients, &inherited.conflicting_clients, f64::to_string);
+        self.put("value_bytes", &workload.value_bytes, &inherited.value_bytes, usize::to_string);
+        if let Some(api) = workload.api.filter(|_| workload.api != inherited.api) {
+            self.raw("api", quoted(api.name()));
+        }
+        self.put("needs", &workload.needs, &inherited.needs, |needs| {
+            list(&needs.iter().map(|need| need.name().into()).collect::<Vec<_>>())
+        });
+    }
+
     fn tls(&mut self, heading: &str, tls: &TlsOptions) {
         self.table(heading);
         self.path("cert_file", &tls.cert_file);
@@ -64,6 +89,11 @@ impl File {
 impl System {
     /// The file that describes this system: [`System::from_toml`] reads it back.
     pub fn to_toml(&self) -> String {
+        self.write(&Scenario::default()).text
+    }
+
+    /// Writes the system, and under each namespace its tables of the scenario.
+    fn write(&self, scenario: &Scenario) -> File {
         let (plain, mut file) = (System::default(), File::default());
         self.write_system(&plain, &mut file);
         self.write_limits(&mut file);
@@ -97,8 +127,14 @@ impl System {
             file.texts("members", &namespace.members);
             file.put("reads", &namespace.read_level(), &Level::Strong.into(), |level| quoted(&level.to_string()));
             file.text("jurisdiction", &namespace.jurisdiction);
+            if let Some(own) = scenario.namespaces.iter().find(|own| own.name == namespace.name) {
+                file.clients("[namespace.clients]", &own.clients);
+                if let Some(workload) = &own.workload {
+                    file.workload("[namespace.workload]", workload, &scenario.workload);
+                }
+            }
         }
-        file.text
+        file
     }
 
     fn write_system(&self, plain: &System, file: &mut File) {
@@ -162,6 +198,37 @@ impl System {
         file.put("self_signed_years", &now.self_signed_years, &plain.self_signed_years, u32::to_string);
         file.tls("[security.client]", &now.client);
         file.tls("[security.peer]", &now.peer);
+    }
+}
+
+impl Scenario {
+    /// The file that describes this scenario and its system: [`Scenario::from_toml`] reads it back.
+    pub fn to_toml(&self) -> String {
+        let mut file = self.system.write(self);
+        for bandwidth in &self.bandwidths {
+            file.table("[[link]]");
+            if let Some((a, b)) = &bandwidth.between {
+                file.raw("between", list(&[a.clone(), b.clone()]));
+            }
+            file.raw("bandwidth", quoted(&format!("{} Mbit/s", bandwidth.bits_per_second as f64 / 1e6)));
+        }
+        file.clients("[clients]", &self.clients);
+        file.workload("[workload]", &self.workload, &Workload::default());
+        let candidates = &self.candidates;
+        file.table("[candidates]");
+        file.texts("regions", &candidates.regions);
+        file.put("replicas", &candidates.replicas, &Vec::new(), |counts| format!("{counts:?}"));
+        file.texts("strategies", &candidates.strategies.iter().map(|strategy| strategy.0.traits.name.into()).collect::<Vec<_>>());
+        for failure in &self.fears {
+            file.table("[[failure]]");
+            match failure {
+                FailureScenario::Lose(regions) => file.raw("lose", list(regions)),
+                FailureScenario::SlowDisk(region) => file.raw("slow_disk", quoted(region)),
+                FailureScenario::Slow(region) => file.raw("slow", quoted(region)),
+                FailureScenario::Cut(a, b) => file.raw("cut", list(&[a.clone(), b.clone()])),
+            }
+        }
+        file.text
     }
 }
 

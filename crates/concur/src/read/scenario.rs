@@ -1,16 +1,24 @@
 //! The tables of a file that say what its system is for.
 
 use super::{Reading, Section};
-use crate::{Fear, Finding, Level, Scenario};
+use crate::{Api, FailureScenario, Feature, Finding, NamespaceScenario, Order, Scenario, Workload};
 use concur_decision::DecisionMaking;
 use toml::de::DeValue;
 
-/// More of anything is not asked for by mistake only.
+/// The most clients of a workload.
 const CLIENTS_MAX: f64 = 1e6;
+
+/// The parts of a `[[namespace]]` that belong to the scenario. They are read last, since they inherit from `[workload]`.
+pub(super) struct NamespaceTables<'t> {
+    pub(super) name: String,
+    pub(super) order: Option<Order>,
+    pub(super) clients: Option<Section<'t>>,
+    pub(super) workload: Option<Section<'t>>,
+}
 
 impl<'t> Reading<'t> {
     /// Reads what the file says besides the system. `scenario.system` stays as it is.
-    pub(super) fn scenario(&mut self, top: &mut Section<'t>) -> Scenario {
+    pub(super) fn scenario(&mut self, top: &mut Section<'t>, namespaces: Vec<NamespaceTables<'t>>) -> Scenario {
         let mut scenario = Scenario::default();
         if let Some(section) = self.table(top, "clients") {
             scenario.clients = self.shares(&section);
@@ -21,24 +29,56 @@ impl<'t> Reading<'t> {
             scenario.candidates.strategies = self.strategies(&mut section);
             self.finish(section);
         }
-        if let Some(mut section) = self.table(top, "workload") {
-            let workload = &mut scenario.workload;
-            self.count(&mut section, "clients", &mut workload.clients);
-            let mut rate = 0.0;
-            if self.number(&mut section, "rate", 1e9, "a number of operations a second", &mut rate) {
-                workload.rate = Some(rate).filter(|rate| *rate > 0.0);
-            }
-            self.share(&mut section, "reads", &mut workload.reads);
-            self.share(&mut section, "conflicts", &mut workload.conflicts);
-            self.word(&mut section, "level", &Level::ALL.map(|level| (level.name(), level)), &mut workload.level);
-            self.size(&mut section, "value_bytes", &mut workload.value_bytes);
-            if workload.clients == 0 || workload.clients as f64 > CLIENTS_MAX {
-                self.mistyped(section.field("clients"), "a number of clients, 1 to 1000000");
-            }
-            self.finish(section);
+        if let Some(section) = self.table(top, "workload") {
+            scenario.workload = self.workload(section, Workload::default());
         }
-        scenario.fears = self.tables(top, "fear").into_iter().filter_map(|section| self.fear(section)).collect();
+        for key in ["failure", "fear"] {
+            let sections = self.tables(top, key);
+            scenario.fears.extend(sections.into_iter().filter_map(|section| self.failure(section)));
+        }
+        for NamespaceTables { name, order, clients, workload } in namespaces {
+            if clients.is_some() || workload.is_some() {
+                let clients = clients.map(|section| self.shares(&section)).unwrap_or_default();
+                let workload = workload.map(|section| self.workload(section, scenario.workload.clone()));
+                scenario.namespaces.push(NamespaceScenario { name, clients, workload, order });
+            }
+        }
         scenario
+    }
+
+    /// Reads a workload over the one whose values it inherits.
+    fn workload(&mut self, mut section: Section<'t>, mut workload: Workload) -> Workload {
+        self.count(&mut section, "clients", &mut workload.clients);
+        let mut rate = 0.0;
+        if self.number(&mut section, "rate", 1e9, "a number of operations a second", &mut rate) || section.has("clients") {
+            workload.rate = Some(rate).filter(|rate| *rate > 0.0);
+        }
+        self.share(&mut section, "reads", &mut workload.reads);
+        self.share(&mut section, "conflicts", &mut workload.conflicts);
+        self.share(&mut section, "conflicting_clients", &mut workload.conflicting_clients);
+        self.read_level(&mut section, "level", &mut workload.level, &mut workload.freshness);
+        self.size(&mut section, "value_bytes", &mut workload.value_bytes);
+        self.word(&mut section, "api", &Api::NAMES.map(|(name, api)| (name, Some(api))), &mut workload.api);
+        let mut needs = Vec::new();
+        self.texts_or_one(&mut section, "needs", &mut needs);
+        if section.has("needs") {
+            workload.needs = needs.iter().filter_map(|name| self.one_of(section.field("needs"), name, &Feature::NAMES)).collect();
+        }
+        if workload.clients == 0 || workload.clients as f64 > CLIENTS_MAX {
+            self.mistyped(section.field("clients"), "a number of clients, 1 to 1000000");
+        }
+        self.finish(section);
+        workload
+    }
+
+    /// Reads a link's bandwidth, in bits a second.
+    pub(super) fn bandwidth(&mut self, section: &mut Section<'t>) -> Option<u64> {
+        let (field, value) = self.value(section, "bandwidth")?;
+        let bits = value.as_str().and_then(parse_bandwidth);
+        if bits.is_none() {
+            self.mistyped(field, "a bandwidth of at least 1 kbit/s with its unit, such as \"100 Mbit/s\" or \"12 MB/s\"");
+        }
+        bits
     }
 
     /// Regions, and how many clients are there compared with the others.
@@ -57,28 +97,28 @@ impl<'t> Reading<'t> {
         shares
     }
 
-    fn fear(&mut self, mut section: Section<'t>) -> Option<Fear> {
+    fn failure(&mut self, mut section: Section<'t>) -> Option<FailureScenario> {
         let (mut lost, mut cut, mut slow, mut slow_disk) = (Vec::new(), Vec::new(), String::new(), String::new());
         self.texts_or_one(&mut section, "lose", &mut lost);
         self.text(&mut section, "slow_disk", &mut slow_disk);
         self.text(&mut section, "slow", &mut slow);
         self.texts(&mut section, "cut", &mut cut);
-        let fear = match (&lost[..], &cut[..], slow.as_str(), slow_disk.as_str()) {
-            ([_, ..], [], "", "") => Some(Fear::Lose(lost)),
-            ([], [a, b], "", "") => Some(Fear::Cut(a.clone(), b.clone())),
-            ([], [], slow, "") if !slow.is_empty() => Some(Fear::Slow(slow.into())),
-            ([], [], "", disk) if !disk.is_empty() => Some(Fear::SlowDisk(disk.into())),
+        let failure = match (&lost[..], &cut[..], slow.as_str(), slow_disk.as_str()) {
+            ([_, ..], [], "", "") => Some(FailureScenario::Lose(lost)),
+            ([], [a, b], "", "") => Some(FailureScenario::Cut(a.clone(), b.clone())),
+            ([], [], slow, "") if !slow.is_empty() => Some(FailureScenario::Slow(slow.into())),
+            ([], [], "", disk) if !disk.is_empty() => Some(FailureScenario::SlowDisk(disk.into())),
             _ => None,
         };
-        if fear.is_none() {
-            let what = "this fear is none of those that can be looked into, or several at once";
+        if failure.is_none() {
+            let what = "this failure scenario names no fault, or several";
             let fix =
                 "write one of `lose = [\"region\", …]`, `cut = [\"region\", \"region\"]`, `slow = \"region\"`, `slow_disk = \"region\"`";
-            let why = "each fear is tried by itself";
+            let why = "the lab simulates each failure by itself";
             self.findings.push(Finding::error("C080", section.path.clone(), what.into(), why, fix));
         }
         self.finish(section);
-        fear
+        failure
     }
 
     /// A list of names, or one.
@@ -132,4 +172,34 @@ fn number(value: &DeValue<'_>) -> Option<f64> {
         _ => return None,
     };
     text.replace('_', "").parse().ok().filter(|number: &f64| number.is_finite())
+}
+
+/// Bits a second of `100 Mbit/s`, `1 Gbps` or `12 MB/s`. As is usual, `b` is a bit and `B` a byte.
+fn parse_bandwidth(text: &str) -> Option<u64> {
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+    let unit = unit.strip_suffix("/s").or_else(|| unit.strip_suffix("ps")).unwrap_or(unit);
+    let (prefix, bits) = [("bits", 1.0), ("bit", 1.0), ("Bit", 1.0), ("b", 1.0), ("B", 8.0)]
+        .into_iter()
+        .find_map(|(suffix, bits)| Some((unit.strip_suffix(suffix)?.to_lowercase(), bits)))?;
+    let factors =
+        [("", 1.0), ("k", 1e3), ("m", 1e6), ("g", 1e9), ("t", 1e12), ("ki", 1024.0), ("mi", 1_048_576.0), ("gi", 1_073_741_824.0)];
+    let (_, factor) = factors.into_iter().find(|(name, _)| *name == prefix)?;
+    let bits = number.trim().replace('_', "").parse::<f64>().ok()? * factor * bits;
+    (1e3..=1e15).contains(&bits).then_some(bits.round() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bandwidths_tell_bits_from_bytes() {
+        for text in ["100 Mbit/s", "100Mbps", "0.1 Gb/s", "12.5 MB/s", "100000000 bit/s"] {
+            assert_eq!(parse_bandwidth(text), Some(100_000_000), "{text}");
+        }
+        for text in ["100", "fast", "0 Mbit/s", "-1 Gbps", "1 Xbit/s", "1,000 Mbit/s"] {
+            assert_eq!(parse_bandwidth(text), None, "{text}");
+        }
+    }
 }

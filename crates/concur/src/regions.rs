@@ -1,0 +1,183 @@
+//! The catalog of cloud regions: one identity for each, under any usual spelling.
+//!
+//! ```
+//! use concur::regions;
+//!
+//! let frankfurt = regions::find("Europe (Frankfurt)").ok_or("unknown")?;
+//! assert_eq!(frankfurt.id, "eu-central-1");
+//! assert!(frankfurt.is_in("EU"));
+//! assert_eq!(regions::find("gcp:frankfurt").map(|region| region.id), Some("europe-west3"));
+//! # Ok::<(), &str>(())
+//! ```
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+/// A region of a cloud provider.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct CloudRegion {
+    /// The provider's name for it, such as `eu-central-1`.
+    pub id: &'static str,
+    /// `aws`, `gcp` or `azure`.
+    pub provider: &'static str,
+    /// Degrees north.
+    pub latitude: f64,
+    /// Degrees east.
+    pub longitude: f64,
+    /// The country, as its code in ISO 3166-1.
+    pub country: &'static str,
+    /// Its other names, the most usual first.
+    pub aliases: Vec<&'static str>,
+}
+
+/// Every region of the catalog.
+pub fn all() -> &'static [CloudRegion] {
+    &CATALOG
+}
+
+/// Finds a region by its id, its city or its name in the provider's console. Letter case, accents and separators do not matter. A city
+/// with regions of several providers means that of AWS, then of Google Cloud, unless a prefix such as `azure:` chooses.
+pub fn find(name: &str) -> Option<&'static CloudRegion> {
+    let name = normalize(name);
+    let prefixed = |&(prefix, provider): &(&str, &'static str)| Some((name.strip_prefix(prefix)?, Some(provider)));
+    let (name, provider) = PROVIDER_PREFIXES.iter().find_map(prefixed).unwrap_or((&name, None));
+    let lookup = |name: &str| lookup(name.trim_matches('-'), provider);
+    lookup(name).or_else(|| {
+        // "eu-west-1 (Ireland)", "US East (N. Virginia)" and "(Europe) West Europe".
+        let (before, rest) = name.split_once('(')?;
+        let (inside, after) = rest.split_once(')')?;
+        let id = |name: &str| lookup(name).filter(|region| squash(region.id) == squash(name));
+        id(before).or_else(|| id(after)).or_else(|| lookup(inside))
+    })
+}
+
+/// The name of the catalog that a misspelt one probably means.
+pub fn suggest(name: &str) -> Option<&'static str> {
+    crate::check::nearest(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
+}
+
+/// The name that all spellings of a region share: its id in the catalog, or else the name itself.
+pub fn identity(name: &str) -> &str {
+    find(name).map_or(name, |region| region.id)
+}
+
+impl CloudRegion {
+    /// Whether it lies in a jurisdiction: `EU`, `EEA`, or a country's code.
+    pub fn is_in(&self, jurisdiction: &str) -> bool {
+        match jurisdiction.to_ascii_uppercase().as_str() {
+            "EU" => EU.contains(&self.country),
+            "EEA" => EU.contains(&self.country) || ["IS", "LI", "NO"].contains(&self.country),
+            "UK" => self.country == "GB",
+            "USA" => self.country == "US",
+            country => self.country == country,
+        }
+    }
+
+    /// The great-circle distance to another region.
+    pub fn distance_km(&self, other: &Self) -> f64 {
+        const EARTH_RADIUS_KM: f64 = 6371.0;
+        let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
+        let parallels = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
+        let angle = haversine(other.latitude - self.latitude) + parallels * haversine(other.longitude - self.longitude);
+        2.0 * EARTH_RADIUS_KM * angle.sqrt().min(1.0).asin()
+    }
+}
+
+const EU: [&str; 27] = [
+    "AT", "BE", "BG", "CY", "CZ", "DE", "DK", "EE", "ES", "FI", "FR", "GR", "HR", "HU", "IE", "IT", "LT", "LU", "LV", "MT", "NL", "PL",
+    "PT", "RO", "SE", "SI", "SK",
+];
+
+const PROVIDER_PREFIXES: [(&str, &str); 5] =
+    [("aws-", "aws"), ("gcp-", "gcp"), ("google-cloud-", "gcp"), ("google-", "gcp"), ("azure-", "azure")];
+
+static CATALOG: LazyLock<Vec<CloudRegion>> = LazyLock::new(|| {
+    let region = |line: &'static str| {
+        let [id, provider, latitude, longitude, country, aliases] = line.split(',').collect::<Vec<_>>()[..] else { return None };
+        let aliases = aliases.split_whitespace().collect();
+        Some(CloudRegion { id, provider, latitude: latitude.parse().ok()?, longitude: longitude.parse().ok()?, country, aliases })
+    };
+    include_str!("../regions/catalog.csv").lines().filter_map(region).collect()
+});
+
+/// The regions of each name without its separators, in the order of the catalog.
+static BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock::new(|| {
+    let mut index: HashMap<String, Vec<_>> = HashMap::new();
+    for region in all() {
+        for name in std::iter::once(&region.id).chain(&region.aliases) {
+            index.entry(squash(name)).or_default().push(region);
+        }
+    }
+    index
+});
+
+fn lookup(name: &str, provider: Option<&str>) -> Option<&'static CloudRegion> {
+    let mut regions =
+        BY_NAME.get(&squash(name))?.iter().copied().filter(|region| provider.is_none_or(|provider| region.provider == provider));
+    // `us-east-1` of AWS and `us-east1` of Google Cloud differ in a separator alone.
+    regions.clone().find(|region| region.id == name).or_else(|| regions.next())
+}
+
+/// Lower case without accents, with one `-` between words.
+fn normalize(name: &str) -> String {
+    let unaccented = |letter: char| match letter {
+        'à'..='å' => 'a',
+        'ç' => 'c',
+        'è'..='ë' => 'e',
+        'ì'..='ï' => 'i',
+        'ñ' => 'n',
+        'ò'..='ö' => 'o',
+        'ù'..='ü' => 'u',
+        letter => letter,
+    };
+    let is_combining_accent = |letter: &char| ('\u{300}'..='\u{36f}').contains(letter);
+    let letters: String = name.to_lowercase().chars().filter(|letter| !is_combining_accent(letter)).map(unaccented).collect();
+    let words = letters.split(|letter: char| letter.is_whitespace() || "-_.:/‐‑–".contains(letter)).filter(|word| !word.is_empty());
+    words.collect::<Vec<_>>().join("-")
+}
+
+fn squash(name: &str) -> String {
+    name.replace('-', "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_line_of_the_catalog_is_a_region_that_its_id_finds() {
+        let lines = include_str!("../regions/catalog.csv").lines().filter(|line| !line.starts_with('#')).count();
+        assert_eq!(all().len(), lines - 1);
+        for region in all() {
+            assert_eq!(find(region.id), Some(region));
+            assert_eq!(find(&region.id.to_uppercase().replace('-', "_")), Some(region));
+        }
+    }
+
+    #[test]
+    fn usual_spellings_share_one_identity() {
+        let spellings = [
+            ("sa-east-1", &["São Paulo", "Sa\u{303}o Paulo", "sao_paulo", "SaoPaulo", "South America (São Paulo)"][..]),
+            ("us-east-1", &["virginia", "US East (N. Virginia)", "aws:us-east-1", "us-east-1 (Virginia)"]),
+            ("us-east1", &["us-east1", "South Carolina"]),
+            ("europe-west3", &["europe-west3 (Frankfurt)", "GCP Frankfurt"]),
+            ("westeurope", &["West Europe", "(Europe) West Europe", "azure/westeurope"]),
+            ("ca-central-1", &["Canada (Central)", "Montréal"]),
+            ("canadacentral", &["Canada Central"]),
+        ];
+        for (id, names) in spellings {
+            names.iter().for_each(|name| assert_eq!(identity(name), id, "{name}"));
+        }
+        for name in ["basement", "", "()", "aws", "frankfurt (rack 2)", "virginia-a"] {
+            assert_eq!(find(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn jurisdictions_follow_the_country() {
+        let is_in = |name, jurisdiction| find(name).unwrap().is_in(jurisdiction);
+        assert!(is_in("frankfurt", "EU") && is_in("frankfurt", "de") && is_in("oslo", "EEA") && is_in("london", "UK"));
+        assert!(!is_in("london", "EU") && !is_in("zurich", "EEA") && !is_in("oslo", "EU"));
+    }
+}

@@ -1,0 +1,162 @@
+//! The round trip between two regions: given by the file, measured, or estimated from their distance.
+//!
+//! `validate`, `check --latency` and the lab all take their round trips from here.
+
+use crate::Link;
+use crate::regions::{self, CloudRegion, identity};
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+/// The round trips of a system's links, completed by the [catalog](crate::regions).
+///
+/// ```
+/// use concur::{RoundTripSource, RoundTrips};
+///
+/// let round_trip = RoundTrips::new(&[]).between("Frankfurt", "seoul").ok_or("unknown")?;
+/// assert!(matches!(round_trip.source, RoundTripSource::Estimated { .. }));
+/// # Ok::<(), &str>(())
+/// ```
+#[derive(Debug, Clone)]
+pub struct RoundTrips<'s> {
+    given: BTreeMap<(&'s str, &'s str), Duration>,
+}
+
+/// A round trip and its source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RoundTrip {
+    /// The time there and back.
+    pub time: Duration,
+    /// Where the figure comes from.
+    pub source: RoundTripSource,
+}
+
+/// Where a round trip comes from, the most reliable source first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum RoundTripSource {
+    /// A `[[link]]`.
+    Given,
+    /// A published measurement.
+    Measured {
+        /// Its month, such as "June 2020".
+        date: &'static str,
+    },
+    /// A linear function of the distance, fitted to the measurements.
+    Estimated {
+        /// Nine in ten measured round trips differ from their estimate by at most this share of it.
+        error_percent: u32,
+    },
+}
+
+impl<'s> RoundTrips<'s> {
+    /// Indexes the links.
+    pub fn new(links: &'s [Link]) -> Self {
+        Self { given: links.iter().rev().map(|link| (pair(&link.between.0, &link.between.1), link.round_trip)).collect() }
+    }
+
+    /// The round trip between two regions, if it is known. Within one region, only a link gives it.
+    pub fn between(&self, a: &str, b: &str) -> Option<RoundTrip> {
+        let (a, b) = pair(a, b);
+        if let Some(&time) = self.given.get(&(a, b)) {
+            return Some(RoundTrip { time, source: RoundTripSource::Given });
+        }
+        let (a, b) = (regions::find(a)?, regions::find(b).filter(|_| a != b)?);
+        let (ms, source) = match MEASURED.get(&(a.id, b.id)) {
+            Some(&ms) => (ms, RoundTripSource::Measured { date: MEASURED_IN }),
+            None => (FIT.estimate_ms(a.distance_km(b)).round(), RoundTripSource::Estimated { error_percent: FIT.error_percent }),
+        };
+        Some(RoundTrip { time: Duration::from_micros((ms * 1e3).round() as u64), source })
+    }
+}
+
+impl fmt::Display for RoundTripSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Given => f.write_str("given in the file"),
+            Self::Measured { date } => write!(f, "measured in {date}"),
+            Self::Estimated { error_percent } => write!(f, "estimated from distance (±{error_percent}%)"),
+        }
+    }
+}
+
+/// The identities of two regions, in an order that does not depend on the direction.
+pub(crate) fn pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
+    let (a, b) = (identity(a), identity(b));
+    (a.min(b), a.max(b))
+}
+
+const TABLES: [&str; 2] = [include_str!("../regions/aws-2020-19.csv"), include_str!("../regions/gcp-2020-20.csv")];
+const MEASURED_IN: &str = "June 2020";
+
+/// Milliseconds by the [`pair`] of ids.
+static MEASURED: LazyLock<HashMap<(&str, &str), f64>> = LazyLock::new(|| measurements().collect());
+
+fn measurements() -> impl Iterator<Item = ((&'static str, &'static str), f64)> {
+    TABLES.into_iter().flat_map(|table| {
+        let mut rows = table.lines().filter(|line| !line.starts_with('#')).map(|line| line.split(','));
+        let columns: Vec<&str> = rows.next().into_iter().flatten().skip(1).collect();
+        rows.flat_map(move |mut cells| {
+            let from = cells.next().unwrap_or_default();
+            let cells = columns.clone().into_iter().zip(cells).filter(move |(to, _)| from < *to);
+            cells.filter_map(move |(to, ms)| Some(((from, to), ms.parse().ok()?)))
+        })
+    })
+}
+
+/// A straight line through the measurements.
+struct Fit {
+    base_ms: f64,
+    ms_per_km: f64,
+    error_percent: u32,
+}
+
+static FIT: LazyLock<Fit> = LazyLock::new(|| {
+    let distance_km = |a, b| Some(CloudRegion::distance_km(regions::find(a)?, regions::find(b)?));
+    let points: Vec<(f64, f64)> = measurements().filter_map(|((a, b), ms)| Some((distance_km(a, b)?, ms))).collect();
+    // Least squares of the relative error: the many long routes must not decide the short ones.
+    let sum = |term: &dyn Fn(f64, f64) -> f64| points.iter().map(|&(km, ms)| term(km, ms) / (ms * ms)).sum::<f64>();
+    let weight = sum(&|_, _| 1.0);
+    let (mean_km, mean_ms) = (sum(&|km, _| km) / weight, sum(&|_, ms| ms) / weight);
+    let ms_per_km = sum(&|km, ms| (km - mean_km) * (ms - mean_ms)) / sum(&|km, _| (km - mean_km).powi(2));
+    let fit = Fit { base_ms: mean_ms - ms_per_km * mean_km, ms_per_km, error_percent: 0 };
+    let mut errors: Vec<f64> = points.iter().map(|&(km, ms)| (ms / fit.estimate_ms(km) - 1.0).abs()).collect();
+    errors.sort_by(f64::total_cmp);
+    Fit { error_percent: errors.get(errors.len() * 9 / 10).map_or(100, |error| (error * 100.0).round() as u32), ..fit }
+});
+
+impl Fit {
+    fn estimate_ms(&self, km: f64) -> f64 {
+        self.base_ms + self.ms_per_km * km
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_take_precedence_under_any_spelling() {
+        let links = [Link { between: ("Tokyo".into(), "us-east-1".into()), round_trip: Duration::from_millis(7) }];
+        let given = RoundTrips::new(&links).between("virginia", "ap-northeast-1").unwrap();
+        assert_eq!((given.time, given.source), (Duration::from_millis(7), RoundTripSource::Given));
+        let measured = RoundTrips::new(&[]).between("virginia", "ap-northeast-1").unwrap();
+        assert_eq!((measured.time, measured.source), (Duration::from_micros(152_400), RoundTripSource::Measured { date: "June 2020" }));
+        assert_eq!(RoundTrips::new(&links).between("virginia", "basement"), None);
+        assert_eq!(RoundTrips::new(&links).between("virginia", "us-east-1"), None);
+    }
+
+    #[test]
+    fn every_measured_region_is_in_the_catalog() {
+        assert_eq!(MEASURED.len(), 19 * 18 / 2 + 20 * 19 / 2);
+        assert!(MEASURED.keys().all(|(a, b)| regions::find(a).is_some() && regions::find(b).is_some()));
+    }
+
+    #[test]
+    fn estimates_are_slower_than_light_in_fibre() {
+        const KM_PER_MS: f64 = 200.0;
+        assert!(FIT.base_ms > 1.0 && FIT.ms_per_km > 2.0 / KM_PER_MS, "{} + {} per km", FIT.base_ms, FIT.ms_per_km);
+    }
+}
