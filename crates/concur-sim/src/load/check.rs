@@ -32,7 +32,11 @@ pub(super) fn check(load: &Load) -> Result<Configuration, LoadError> {
     })?;
     let rate: f64 = clients.filter(|clients| clients.count > 0).filter_map(|clients| clients.rate).sum();
     let come = rate * (load.warm_up + load.lasts).as_secs_f64();
-    ensure(come <= COME_MAX, || format!("{come:.0} operations would come, and {COME_MAX:.0} are the most: lower the rates, or the time"))?;
+    // Each arrival is an event.
+    ensure(come.min(load.events_max as f64) <= COME_MAX, || {
+        format!("{come:.0} operations would come, and {COME_MAX:.0} are the most: lower the rates, or the time")
+    })?;
+    ensure((0.0..=1.0).contains(&load.conflicting_clients), || "the share of conflicting clients must be from 0 to 1".into())?;
     ensure(load.keys.shared <= SHARED_MAX, || format!("there are {} shared keys: {SHARED_MAX} are the most", load.keys.shared))?;
     ensure(load.keys.skew >= 0.0 && load.keys.skew.is_finite(), || "the skew of the keys must be 0 or more".into())?;
     ensure(load.value_bytes <= 1 << 20, || format!("a value has {} bytes: 1 MiB is the most", load.value_bytes))?;

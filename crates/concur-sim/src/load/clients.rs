@@ -3,7 +3,7 @@
 use crate::load::model::{Keys, Load};
 use crate::load::node::Turn;
 use bytes::Bytes;
-use concur_core::{Footprint, Rng, Time, Wire};
+use concur_core::{Consistency, Footprint, Rng, Time, Wire};
 use concur_kv::{Command, Put, Query, RangeQuery};
 use concur_replica::Request;
 use std::time::Duration;
@@ -21,7 +21,10 @@ pub(super) struct Crowd {
     pub(super) operations: Vec<Operation>,
     /// By client, how many replicas it has turned away from, because they did not answer.
     pub(super) turned: Vec<usize>,
+    /// By group, how many operations are unanswered.
+    pub(super) outstanding: Vec<usize>,
     keys: Keys,
+    conflicting_clients: f64,
     /// By popularity, the share of the operations that goes to that shared key or a more popular one.
     shares: Vec<f64>,
     value: Bytes,
@@ -64,13 +67,24 @@ impl Crowd {
         }
         shares.iter_mut().for_each(|share| *share /= sum);
         let turned = vec![0; groups.len()];
-        Self { groups, operations: Vec::new(), turned, keys: load.keys, shares, value: vec![b'.'; load.value_bytes].into(), rng }
+        Self {
+            groups,
+            operations: Vec::new(),
+            turned,
+            outstanding: vec![0; load.clients.len()],
+            conflicting_clients: load.conflicting_clients,
+            keys: load.keys,
+            shares,
+            value: vec![b'.'; load.value_bytes].into(),
+            rng,
+        }
     }
 
     /// A client begins an operation. Returns its number.
     pub(super) fn begin(&mut self, client: usize, now: Time, reads: f64) -> usize {
         let read = reads > 0.0 && self.share() < reads;
         let key = self.key(client);
+        self.outstanding[self.groups[client]] += 1;
         self.operations.push(Operation { client, asked: now, attempts: 0, at: 0, answered: false, read, key });
         self.operations.len() - 1
     }
@@ -97,7 +111,11 @@ impl Crowd {
             return (Request::Command { session: None, body, timeout: TIMEOUT }, bytes);
         }
         let query = Query::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() }).to_bytes();
-        let (bytes, consistency) = (query.len(), load.clients[self.groups[client]].level.into());
+        let consistency = match (load.clients[self.groups[client]].level.into(), load.staleness_bound) {
+            (Consistency::Eventual, Some(bound)) => Consistency::Bounded(bound),
+            (consistency, _) => consistency,
+        };
+        let bytes = query.len();
         (Request::Read { consistency, footprint: Footprint::read(key), query: Some(query), timeout: TIMEOUT }, bytes)
     }
 
@@ -108,7 +126,10 @@ impl Crowd {
 
     /// The hot key is 0, those that are shared follow, and those of clients are far above.
     fn key(&mut self, client: usize) -> u64 {
-        if self.keys.hot_per_million > 0 && self.rng.chance(self.keys.hot_per_million) {
+        // The conflicting clients are spread evenly over all.
+        let conflicting_among = |clients: usize| (clients as f64 * self.conflicting_clients).round();
+        let is_conflicting = conflicting_among(client + 1) > conflicting_among(client);
+        if is_conflicting || (self.keys.hot_per_million > 0 && self.rng.chance(self.keys.hot_per_million)) {
             return 0;
         }
         if self.shares.is_empty() {

@@ -54,6 +54,18 @@ pub struct Load {
     pub seed: u64,
     /// Whether the messages between replicas are recorded in [`Measured::messages`].
     pub record: bool,
+    /// The bytes a second that the link from one place to another carries. 0, or no entry, is unlimited.
+    pub bandwidths: Vec<Vec<u64>>,
+    /// Turns the reads of [`Level::Eventual`] into bounded reads with this staleness.
+    pub staleness_bound: Option<Duration>,
+    /// The share of clients, 0 to 1, whose every operation is on the hot key.
+    pub conflicting_clients: f64,
+    /// The shortest time from the start of an operation to the start of the client's next one, in a closed loop.
+    pub cycle_min: Duration,
+    /// How many operations of one [`Clients`] may be unanswered in an open loop. Further ones are dropped, as a full queue rejects them.
+    pub outstanding_max: usize,
+    /// After so many events the run ends early.
+    pub events_max: u64,
 }
 
 /// The most replicas of a [`Load`].
@@ -265,6 +277,12 @@ impl Load {
             jitter: Duration::ZERO,
             seed: 1,
             record: false,
+            bandwidths: Vec::new(),
+            staleness_bound: None,
+            conflicting_clients: 0.0,
+            cycle_min: Duration::ZERO,
+            outstanding_max: usize::MAX,
+            events_max: u64::MAX,
             round_trips,
         }
     }

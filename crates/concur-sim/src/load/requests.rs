@@ -44,7 +44,9 @@ impl System<'_> {
         let way = to.and_then(|to| Some((to, self.way(clients.place, self.nodes[to].place)?)));
         match way {
             Some((to, way)) => {
-                self.at(self.now + way, Thing::Request { to, operation });
+                let bytes = if self.crowd.operations[operation].read { 0 } else { self.load.value_bytes };
+                let left = self.transmit(clients.place, self.nodes[to].place, bytes, self.now);
+                self.at(left + way, Thing::Request { to, operation });
                 if self.may_be_cut() {
                     let attempt = self.crowd.operations[operation].attempts;
                     self.at(self.now + self.load.election * 2, Thing::Again { operation, attempt });
@@ -99,6 +101,7 @@ impl System<'_> {
         let (place, home) = (self.load.clients[self.crowd.groups[client]].place, self.nodes[by].place);
         let bytes = result.as_ref().map_or(0, |reply| reply.body.len());
         let left = self.leave(by, bytes);
+        let left = self.transmit(home, place, bytes, left);
         self.count(home, place, bytes);
         match self.way(home, place) {
             Some(way) => self.at(left + way, Thing::Answer { operation, by, done: result.is_ok() }),
@@ -152,14 +155,17 @@ impl System<'_> {
             return self.lose(operation);
         }
         self.crowd.operations[operation].answered = true;
+        self.crowd.outstanding[self.crowd.groups[client]] -= 1;
         let clients = &self.load.clients[self.crowd.groups[client]];
         self.answered += u64::from(self.measures());
         if asked >= self.measured_from {
             let answer = Answer { place: clients.place, client, read, asked: asked.since(self.begins_at), took: self.now.since(asked), by };
             self.measured.answers.push(answer);
         }
-        if clients.rate.is_none() {
-            self.begin_operation(client);
+        match asked + self.load.cycle_min {
+            _ if clients.rate.is_some() => {}
+            next if next > self.now => self.at(next, Thing::Begin { client }),
+            _ => self.begin_operation(client),
         }
     }
 }

@@ -236,9 +236,10 @@ impl System<'_> {
         let places = (self.nodes[from].place, self.nodes[to].place);
         self.count(places.0, places.1, bytes.len());
         let Some(way) = self.way(places.0, places.1) else { return };
+        let transmitted = self.transmit(places.0, places.1, bytes.len(), left);
         // A connection keeps the order.
         let last = &mut self.arrived[from * self.nodes.len() + to];
-        let arrived = (left + way).max(*last);
+        let arrived = (transmitted + way).max(*last);
         *last = arrived;
         if self.load.record && self.measures() {
             let since = |at: Time| at.since(self.begins_at);

@@ -30,6 +30,8 @@ pub(super) struct System<'a> {
     pub(super) machines: Vec<Machine>,
     /// When the last message of a replica arrives at another, from × to.
     pub(super) arrived: Vec<Time>,
+    /// When each link has sent everything that it was given, from × to.
+    link_free_at: Vec<Time>,
     pub(super) crowd: Crowd,
     /// The clients' program, if it shares the replicas' machine.
     pub(super) program: Program,
@@ -89,6 +91,7 @@ impl<'a> System<'a> {
             nodes: load.replicas.iter().enumerate().map(node).collect(),
             machines,
             arrived: vec![START; load.replicas.len() * load.replicas.len()],
+            link_free_at: vec![START; places * places],
             crowd: Crowd::new(load, rng.fork()),
             program: Program::default(),
             rng,
@@ -116,7 +119,7 @@ impl<'a> System<'a> {
             self.now = at;
             self.measured.events += 1;
             self.happen(thing);
-            if self.measured.answers.len() >= self.load.answers_max {
+            if self.measured.answers.len() >= self.load.answers_max || self.measured.events >= self.load.events_max {
                 break;
             }
         }
@@ -155,7 +158,9 @@ impl<'a> System<'a> {
             Thing::Handled => self.handled(),
             Thing::Begin { client } => self.begin_operation(client),
             Thing::Come { client } => {
-                self.begin_operation(client);
+                if self.crowd.outstanding[self.crowd.groups[client]] < self.load.outstanding_max {
+                    self.begin_operation(client);
+                }
                 self.come(self.crowd.next(client), self.now);
             }
             Thing::Again { operation, attempt } => self.ask_again(operation, attempt),
@@ -204,6 +209,15 @@ impl<'a> System<'a> {
         let jitter = self.load.jitter.as_nanos() as u64;
         let late = if jitter == 0 { 0 } else { self.rng.below(jitter) };
         Some(self.load.round_trips[from][to] / 2 + Duration::from_nanos(late))
+    }
+
+    /// Queues bytes on the link between two places at `at`, and returns when the last of them has left.
+    pub(super) fn transmit(&mut self, from: usize, to: usize, bytes: usize, at: Time) -> Time {
+        let bandwidth = self.load.bandwidths.get(from).and_then(|row| row.get(to));
+        let Some(&bandwidth) = bandwidth.filter(|bandwidth| **bandwidth > 0) else { return at };
+        let free_at = &mut self.link_free_at[from * self.load.round_trips.len() + to];
+        *free_at = (*free_at).max(at) + Duration::from_secs_f64(bytes as f64 / bandwidth as f64);
+        *free_at
     }
 
     pub(super) fn is_cut(&self, a: usize, b: usize) -> bool {
