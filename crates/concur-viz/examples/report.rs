@@ -3,8 +3,8 @@
 //! The round trips are roughly those between the regions; everything else follows from simple formulas and a seeded generator.
 
 use concur_viz::{
-    Axis, Candidate, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, RegionReads, Row,
-    Section, Span, Tail, Unit, WhoPays,
+    Axis, Candidate, Crossing, Crossovers, Fault, Front, Knee, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, RegionReads, Row,
+    Section, Span, Tail, Unit, ValidationCurve, WhoPays,
 };
 
 const REGIONS: [&str; 5] = ["virginia", "oregon", "ireland", "tokyo", "são paulo"];
@@ -72,13 +72,13 @@ fn front() -> Front {
     }
 }
 
-fn flip() -> Flip {
+fn flip() -> Crossovers {
     let shares = [0.0, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.7, 1.0];
     let line = |name: &str, ms: fn(f64) -> f64| Line {
         band: shares.map(|share| (ms(share) * 0.97, ms(share) * 1.04)).into(),
         ..Line::new(name, shares.map(|share| (share, ms(share))))
     };
-    Flip {
+    Crossovers {
         axis: Axis::new("share of writes on one key", Unit::Share),
         measure: Axis::new("latency that 99 of 100 operations keep", Unit::Milliseconds),
         lines: vec![
@@ -195,12 +195,12 @@ fn lanes() -> Lanes {
     Lanes { strategy: "epaxos".into(), replicas, client_at: 3, begins_ms: 0.0, answered_ms: Some(replies[1] + 0.1), messages }
 }
 
-fn knob() -> Knob {
+fn knob() -> ValidationCurve {
     let curve = |name: &str, values: [f64; 6]| Line {
         band: values.map(|ms| (ms * 0.95, ms * 1.06)).into(),
         ..Line::new(name, [1.0, 2.0, 4.0, 8.0, 16.0, 32.0].into_iter().zip(values))
     };
-    Knob {
+    ValidationCurve {
         knob: Axis::new("number of batches in flight", Unit::Count),
         measure: Axis::new("median latency", Unit::Milliseconds),
         lines: vec![

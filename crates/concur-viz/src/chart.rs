@@ -3,7 +3,7 @@
 use crate::draw::{Anchor, Drawing, nothing};
 use crate::scale::{OVERHANG, Scale, Spread, real};
 use crate::text::{Face, width};
-use crate::{Axis, Line, Pens, Picture};
+use crate::{Axis, Line, Palette, Picture};
 
 /// Lines and what is marked among them.
 #[derive(Debug)]
@@ -68,19 +68,19 @@ pub(crate) fn ascending(lines: &[Line]) -> Vec<Line> {
 }
 
 impl Chart<'_> {
-    pub(crate) fn draw<P: Picture + ?Sized>(&self, pixels: u32, pens: &Pens, picture: &P) -> String {
+    pub(crate) fn draw<P: Picture + ?Sized>(&self, pixels: u32, palette: &Palette, picture: &P) -> String {
         if self.lines.is_empty() {
             return nothing(pixels, picture);
         }
         let mut drawing = Drawing::new(pixels);
         let names = self.lines.iter().enumerate();
         let names =
-            names.map(|(index, line)| (pens.class(&line.name), line.name.clone(), self.values.get(index).cloned().unwrap_or_default()));
+            names.map(|(index, line)| (palette.class(&line.name), line.name.clone(), self.values.get(index).cloned().unwrap_or_default()));
         let top = drawing.legend(0.0, &names.collect::<Vec<_>>());
-        drawing.text(0.0, top + 18.0, Anchor::Start, Face::Soft, &self.y.name);
 
         // The labels need the horizontal scale, and that needs to know how wide the marks of the vertical one are.
         let sketch = self.vertical((220.0, 0.0));
+        drawing.text(0.0, top + 18.0, Anchor::Start, Face::Soft, &sketch.label(&self.y.name));
         let left = self.levels_of(&sketch).iter().map(|(_, label)| width(label, Face::Soft)).fold(0.0, f64::max) + 8.0;
         let left = left.min(drawing.width / 3.0);
         let xs = self.lines.iter().flat_map(|line| &line.points).map(|point| point.0);
@@ -100,7 +100,7 @@ impl Chart<'_> {
         }
         // The first is the recommended one and lies on top.
         for (index, line) in self.lines.iter().enumerate().rev() {
-            let class = pens.class(&line.name);
+            let class = palette.class(&line.name);
             self.band(&mut drawing, line, (&x, &y), &format!("{}{class}", if index == 0 { "" } else { "faint " }));
             self.line(&mut drawing, line, (&x, &y), &class);
         }
@@ -146,7 +146,7 @@ impl Chart<'_> {
             drawing.text(x.label_at(value, &label), bottom + 17.0, Anchor::Middle, Face::Soft, &label);
         }
         drawing.line("axis", (left, bottom), (right, bottom));
-        drawing.text(right, bottom + 34.0, Anchor::End, Face::Soft, &self.x.name);
+        drawing.text(right, bottom + 34.0, Anchor::End, Face::Soft, &x.label(&self.x.name));
     }
 
     /// The band, between thin lines.

@@ -89,6 +89,11 @@ impl Drawing {
         self.put(format_args!("<text x=\"{}\" y=\"{}\" class=\"b\">{whole}{}{rest}</text>", px(x), px(y), escape(&isolated(&short))));
     }
 
+    /// Keeps later labels off an area.
+    pub(crate) fn reserve(&mut self, area: Area) {
+        self.taken.push(area);
+    }
+
     /// Writes the text only if it covers no other, and says whether it did.
     pub(crate) fn text_if_free(&mut self, x: f64, y: f64, anchor: Anchor, face: Face, text: &str) -> bool {
         let area = Area::of(x, y, anchor, face, text);

@@ -4,7 +4,7 @@ use crate::chart::{Mark, ascending, filled, flags, thin};
 use crate::draw::{Anchor, Area, Drawing, nothing};
 use crate::scale::{OVERHANG, Scale, Spread, real};
 use crate::text::{self, Face, list, name};
-use crate::{Line, Pens, Picture, Unit};
+use crate::{Line, Palette, Picture, Unit};
 
 /// What do clients notice when something fails?
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,7 +44,7 @@ impl Picture for Fault {
             return "Nothing failed in this run.".into();
         }
         let sentences = spans.iter().take(3).map(|span| {
-            let effects: Vec<String> = lines.iter().map(|line| format!("{} {}", name(&line.name), self.effect(line, span))).collect();
+            let effects: Vec<String> = lines.iter().map(|line| format!("{} {}", name(&line.name), self.effect(line, span).0)).collect();
             format!("When {}, {}.", if span.name.is_empty() { "it fails".into() } else { name(&span.name) }, list(&effects))
         });
         sentences.collect::<Vec<_>>().join(" ")
@@ -54,7 +54,7 @@ impl Picture for Fault {
         self.lines.iter().map(|line| line.name.clone()).collect()
     }
 
-    fn draw(&self, width: u32, pens: &Pens) -> String {
+    fn draw(&self, width: u32, palette: &Palette) -> String {
         let mut lines = ascending(&self.lines);
         lines.truncate(SHOWN_MAX);
         if lines.is_empty() {
@@ -84,8 +84,8 @@ impl Picture for Fault {
         }
         for (index, line) in lines.iter().enumerate() {
             let floor = top + STRIP * (index + 1) as f64;
-            let effect = spans.first().map(|span| self.effect(line, span)).unwrap_or_default();
-            let class = pens.class(&line.name);
+            let effect = spans.first().map(|span| self.effect(line, span).0).unwrap_or_default();
+            let class = palette.class(&line.name);
             drawing.legend(floor - STRIP + 9.0, &[(class.clone(), line.name.clone(), effect)]);
             let high = floor - PLOT + most.at(level.0);
             drawing.line("grid", (left, high), (drawing.width, high));
@@ -111,13 +111,21 @@ impl Fault {
         spans
     }
 
-    /// What becomes of the operations from the beginning of the fault to the next one's: "stops for 1.2 s".
-    fn effect(&self, line: &Line, span: &Span) -> String {
+    /// For how long a line is below a tenth of its earlier rate after the first fault, in seconds: the pause that the picture states.
+    pub fn pause_s(&self, line: &Line) -> f64 {
+        let (lines, spans) = (ascending(std::slice::from_ref(line)), self.spans());
+        lines.first().zip(spans.first()).map_or(0.0, |(line, span)| self.effect(line, span).1)
+    }
+
+    /// What becomes of the operations from the beginning of the fault to the next one's: "stops for 1.2 s", and that time in seconds.
+    fn effect(&self, line: &Line, span: &Span) -> (String, f64) {
         let next = self.spans().iter().map(|other| other.from_s).find(|from| *from > span.from_s).unwrap_or(f64::INFINITY);
         let before = line.points.iter().filter(|point| point.0 < span.from_s).map(|point| point.1);
         let before = median(before.collect());
         let during: Vec<usize> = (0..line.points.len()).filter(|index| (span.from_s..next).contains(&line.points[*index].0)).collect();
-        let (Some(before), false) = (before.filter(|before| *before > 0.0), during.is_empty()) else { return "was not measured".into() };
+        let (Some(before), false) = (before.filter(|before| *before > 0.0), during.is_empty()) else {
+            return ("was not measured".into(), 0.0);
+        };
         let rate = |index: &usize| line.points[*index].1 / before;
         let lasts = lasting(line);
         let still: Vec<usize> = during.iter().copied().filter(|index| rate(index) < 0.1).collect();
@@ -125,12 +133,13 @@ impl Fault {
         let ends = if span.to_s > span.from_s { span.to_s } else { f64::INFINITY };
         let left = median(during.iter().filter(|index| line.points[**index].0 < ends).map(rate).collect()).unwrap_or(1.0);
         let stops = if still.iter().all(|index| rate(index) < 0.02) { "stops" } else { "nearly stops" };
-        match () {
+        let effect = match () {
             () if still.len() == during.len() => stops.into(),
             () if !still.is_empty() => format!("{stops} for {}", Unit::Milliseconds.text(time * 1e3)),
             () if left < 0.95 => format!("goes on at {} of its rate", Unit::Share.text(left)),
             () => "goes on".into(),
-        }
+        };
+        (effect, time)
     }
 }
 

@@ -1,14 +1,14 @@
-//! Candidates by what they cost today, after the feared loss, and in resources.
+//! Candidates by what they cost today, after the failure, and in resources.
 
 use crate::draw::{Anchor, Area, Drawing, nothing};
 use crate::scale::{Scale, Spread, real};
 use crate::text::{self, Face, name};
-use crate::{Axis, Pens, Picture, Unit};
+use crate::{Axis, Palette, Picture, Unit};
 
 /// Which candidates are worth considering?
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Front {
-    /// What is feared, such as "virginia is lost".
+    /// The failure, such as "virginia is lost".
     pub fear: String,
     /// What a candidate's cost counts, such as bytes between regions for each operation.
     pub cost: Axis,
@@ -23,9 +23,9 @@ pub struct Candidate {
     pub name: String,
     /// What else there is to know, such as "5 replicas" or "led from virginia".
     pub detail: String,
-    /// The latency today, in ms.
+    /// The mean latency when healthy, in ms.
     pub now_ms: f64,
-    /// The latency after the feared loss, in ms; infinite if nothing is answered then.
+    /// The mean latency after the failure, in ms; infinite if nothing is answered then.
     pub after_ms: f64,
     /// What it costs, counted as [`Front::cost`] says.
     pub cost: f64,
@@ -47,18 +47,29 @@ impl Picture for Front {
         let ms = |value: f64| Unit::Milliseconds.text(value);
         let mut out = match (chosen.now_ms.is_finite(), chosen.after_ms.is_finite()) {
             (true, true) => {
-                format!("With {}, latency is {} today and {} {}.", self.named(chosen), ms(chosen.now_ms), ms(chosen.after_ms), self.when())
+                format!(
+                    "With {}, the mean latency is {} when healthy and {} {}.",
+                    self.named(chosen),
+                    ms(chosen.now_ms),
+                    ms(chosen.after_ms),
+                    self.when()
+                )
             }
             (true, false) => {
-                format!("With {}, latency is {} today; nothing is answered {}.", self.named(chosen), ms(chosen.now_ms), self.when())
+                format!(
+                    "With {}, the mean latency is {} when healthy; nothing is answered {}.",
+                    self.named(chosen),
+                    ms(chosen.now_ms),
+                    self.when()
+                )
             }
             (false, _) => format!("The latency of {} is unknown.", self.named(chosen)),
         };
         let mut best = true;
         let now: fn(&Candidate) -> f64 = |it| it.now_ms;
         for (what, value, unit) in [
-            ("Faster today", now, &Unit::Milliseconds),
-            ("Faster after the loss", |it| it.after_ms, &Unit::Milliseconds),
+            ("Faster when healthy", now, &Unit::Milliseconds),
+            ("Faster after the failure", |it| it.after_ms, &Unit::Milliseconds),
             ("Cheaper", |it| it.cost, &self.cost.unit),
         ] {
             let better = others.iter().filter(|other| value(other) < value(chosen) * 0.995);
@@ -79,7 +90,7 @@ impl Picture for Front {
         self.candidates.iter().take(SHOWN_MAX).map(|candidate| candidate.name.clone()).collect()
     }
 
-    fn draw(&self, width: u32, pens: &Pens) -> String {
+    fn draw(&self, width: u32, palette: &Palette) -> String {
         if self.candidates.is_empty() {
             return nothing(width, self);
         }
@@ -106,7 +117,7 @@ impl Picture for Front {
                 "worth"
             };
             drawing.open(class, "");
-            self.row(&mut drawing, candidate, (y, &details), &x, &pens.class(&candidate.name));
+            self.row(&mut drawing, candidate, (y, &details), &x, &palette.class(&candidate.name));
             drawing.close();
         }
         if shown.iter().any(|candidate| shown.iter().any(|other| other.beats(candidate))) {
@@ -136,12 +147,12 @@ impl Front {
 
     /// "when virginia is lost".
     fn when(&self) -> String {
-        if self.fear.is_empty() { "after the feared loss".into() } else { format!("when {}", name(&self.fear)) }
+        if self.fear.is_empty() { "after the failure".into() } else { format!("when {}", name(&self.fear)) }
     }
 
     /// Says what the dots mean; gives back where that ends.
     fn key(&self, drawing: &mut Drawing) -> f64 {
-        let (now, after) = ("latency today", self.when());
+        let (now, after) = ("mean, healthy", self.when());
         drawing.circle("dot ink", (12.0, 9.0), 5.0, "");
         drawing.text(22.0, 13.0, Anchor::Start, Face::Soft, now);
         let x = 22.0 + text::width(now, Face::Soft) + 22.0;
@@ -191,7 +202,7 @@ impl Front {
         if !real(candidate.after_ms) {
             drawing.line(&format!("line lost {class}"), (now, middle), (drawing.width - 84.0, middle));
             drawing.text(drawing.width - 78.0, middle + 4.0, Anchor::Start, Face::Plain, "stops");
-            drawing.circle(&format!("dot {class}"), (now, middle), 5.5, &says("today", candidate.now_ms));
+            drawing.circle(&format!("dot {class}"), (now, middle), 5.5, &says("healthy", candidate.now_ms));
             if now - 12.0 > text::width(&label, Face::Plain) {
                 drawing.text(now - 10.0, middle + 4.0, Anchor::End, Face::Plain, &label);
             }
@@ -199,7 +210,7 @@ impl Front {
         }
         drawing.line(&format!("bar {class}"), (now, middle), (after, middle));
         drawing.circle(&format!("ring {class}"), (after, middle), 5.0, &says(&self.when(), candidate.after_ms));
-        drawing.circle(&format!("dot {class}"), (now, middle), 5.5, &says("today", candidate.now_ms));
+        drawing.circle(&format!("dot {class}"), (now, middle), 5.5, &says("healthy", candidate.now_ms));
         let (first, last) = (now.min(after), now.max(after));
         let (first_label, last_label) = (label, Unit::Milliseconds.text(candidate.after_ms));
         let (first_label, last_label) = if now <= after { (first_label, last_label) } else { (last_label, first_label) };
@@ -235,7 +246,7 @@ mod tests {
                 candidate("mencius", 204.0, 268.0, 5.0),
             ],
         };
-        let answer = "With epaxos, latency is 104 ms today and 152 ms when virginia is lost. Faster today: raft (92 ms). Cheaper: raft (3 replicas).";
+        let answer = "With epaxos, the mean latency is 104 ms when healthy and 152 ms when virginia is lost. Faster when healthy: raft (92 ms). Cheaper: raft (3 replicas).";
         assert_eq!(picture.answer(), answer);
     }
 
@@ -245,7 +256,7 @@ mod tests {
             |detail: &str, now_ms| Candidate { name: "raft".into(), detail: detail.into(), now_ms, after_ms: f64::INFINITY, cost: 3.0 };
         let answer = |candidates: &[Candidate]| Front { candidates: candidates.to_vec(), ..Front::default() }.answer();
         let (first, second) = (candidate("in oregon", 70.0), candidate("in tokyo", 70.0));
-        let alone = "With raft, latency is 70 ms today; nothing is answered after the feared loss.";
+        let alone = "With raft, the mean latency is 70 ms when healthy; nothing is answered after the failure.";
         assert_eq!(answer(std::slice::from_ref(&first)), alone);
         let named = alone.replace("raft", "raft (in oregon)");
         assert_eq!(answer(&[first.clone(), second.clone()]), format!("{named} The other one is better in nothing."));

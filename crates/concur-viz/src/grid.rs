@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use crate::draw::{Anchor, Area, Drawing, nothing};
 use crate::picture::{NARROW, WIDE};
 use crate::text::{self, Face, escape, wrap};
-use crate::{Pens, Picture};
+use crate::{Palette, Picture};
 
 /// A table whose cells are shaded.
 #[derive(Clone, Debug, Default)]
@@ -35,14 +35,14 @@ pub(crate) const COLUMNS_MAX: usize = 12;
 const LINES_MAX: usize = 4;
 
 impl Grid {
-    pub(crate) fn html<P: Picture + ?Sized>(&self, pens: &Pens, picture: &P) -> String {
+    pub(crate) fn html<P: Picture + ?Sized>(&self, palette: &Palette, picture: &P) -> String {
         if self.rows.is_empty() || self.columns.is_empty() {
             return nothing(NARROW, picture);
         }
         if self.fits_turned(WIDE) == self.fits_turned(NARROW) {
-            return self.fitted(WIDE).table(pens, picture);
+            return self.fitted(WIDE).table(palette, picture);
         }
-        let (wide, narrow) = (self.fitted(WIDE).table(pens, picture), self.fitted(NARROW).table(pens, picture));
+        let (wide, narrow) = (self.fitted(WIDE).table(palette, picture), self.fitted(NARROW).table(palette, picture));
         format!("<div class=\"wide\">{wide}</div>\n<div class=\"narrow\">{narrow}</div>\n")
     }
 
@@ -106,7 +106,7 @@ impl Grid {
         self.caption.clone() + &left(self.rows.len(), ROWS_MAX, "rows") + &left(self.columns.len(), COLUMNS_MAX, "columns")
     }
 
-    fn table<P: Picture + ?Sized>(&self, pens: &Pens, picture: &P) -> String {
+    fn table<P: Picture + ?Sized>(&self, palette: &Palette, picture: &P) -> String {
         let names = picture.names();
         let key = |name: &String| {
             if !names.contains(name) {
@@ -114,7 +114,7 @@ impl Grid {
             }
             format!(
                 "<svg class=\"key\" viewBox=\"0 0 24 6\" aria-hidden=\"true\"><path class=\"line {}\" d=\"M0 3L24 3\"/></svg>",
-                pens.class(name)
+                palette.class(name)
             )
         };
         let head = |name: &String, scope: &str| {

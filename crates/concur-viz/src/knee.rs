@@ -2,12 +2,12 @@
 
 use crate::chart::{Chart, drawable};
 use crate::text::{list, name};
-use crate::{Axis, Line, Pens, Picture, Unit};
+use crate::{Axis, Line, Palette, Picture, Unit};
 
 /// How much load can it carry?
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Knee {
-    /// For each strategy the latency that half of the operations keep, in ms, by the operations a second. The band's most is what 99 of 100 keep.
+    /// For each strategy the median latency in ms, by throughput. The top of the band is the p99.
     pub lines: Vec<Line>,
 }
 
@@ -36,16 +36,15 @@ impl Picture for Knee {
         self.lines.iter().map(|line| line.name.clone()).collect()
     }
 
-    fn draw(&self, width: u32, pens: &Pens) -> String {
+    fn draw(&self, width: u32, palette: &Palette) -> String {
         let lines = drawable(&self.lines);
-        let (x, y) =
-            (Axis::new("operations a second", Unit::PerSecond), Axis::new("latency: p50, and p99 as a thin line", Unit::Milliseconds));
+        let (x, y) = (Axis::new("throughput", Unit::PerSecond), Axis::new("median latency; p99 as a thin line", Unit::Milliseconds));
         let carries = |line: &Line| match bend(line) {
             (rate, true) => format!("up to {}", Unit::PerSecond.text(rate)),
             (rate, false) => format!("{} or more", Unit::PerSecond.text(rate)),
         };
         let values = lines.iter().map(carries).collect();
-        Chart { x: &x, y: &y, lines: &lines, values, marks: Vec::new(), levels: Vec::new(), spread: None }.draw(width, pens, self)
+        Chart { x: &x, y: &y, lines: &lines, values, marks: Vec::new(), levels: Vec::new(), spread: None }.draw(width, palette, self)
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::draw::{Anchor, Area, Drawing, nothing};
 use crate::scale::real;
 use crate::text::{self, Face, list, name};
-use crate::{Pens, Picture, Unit};
+use crate::{Palette, Picture, Unit};
 
 /// What does a write wait for?
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -75,7 +75,7 @@ impl Picture for Lanes {
         if self.strategy.is_empty() { Vec::new() } else { vec![self.strategy.clone()] }
     }
 
-    fn draw(&self, width: u32, pens: &Pens) -> String {
+    fn draw(&self, width: u32, palette: &Palette) -> String {
         if self.replicas.is_empty() {
             return nothing(width, self);
         }
@@ -95,7 +95,7 @@ impl Picture for Lanes {
         let waited = self.waited();
         self.clock(&mut drawing, &time, &waited);
 
-        let class = pens.class(&self.strategy);
+        let class = palette.class(&self.strategy);
         let known = self.messages.iter().take(SHOWN_MAX).filter(|message| message.is_known(self.replicas.len()));
         let (awaited, others): (Vec<&Message>, Vec<&Message>) =
             known.partition(|message| waited.iter().any(|it| std::ptr::eq(*it, *message)));

@@ -4,7 +4,7 @@ use crate::draw::{Anchor, Area, Drawing, nothing};
 use crate::grid::ROWS_MAX;
 use crate::scale::real;
 use crate::text::{Face, name, wrap};
-use crate::{Pens, Picture, Unit};
+use crate::{Palette, Picture, Unit};
 
 /// The room for a level's name and for a number, and the height of a row, in pixels.
 const NAME: f64 = 56.0;
@@ -54,7 +54,7 @@ impl Picture for Levels {
         format!("Clients in {} save most: a weaker read takes {local} instead of {strong}, and {misses}.", name(&most.name))
     }
 
-    fn draw(&self, width: u32, _pens: &Pens) -> String {
+    fn draw(&self, width: u32, _palette: &Palette) -> String {
         if self.regions.is_empty() {
             return nothing(width, self);
         }
@@ -76,7 +76,7 @@ impl Picture for Levels {
                 let (left, right) = (zero - length(stale_ms) * scale, zero + length(took_ms) * scale);
                 let stale = if stale_ms == 0.0 { "0".into() } else { Unit::Milliseconds.text(stale_ms) };
                 drawing.text_within(0.0, y + 14.0, Anchor::Start, Face::Soft, level, NAME);
-                drawing.rect("cell h0", Area(left, y + 2.0, zero, y + ROW - 2.0), "staleness");
+                drawing.rect("cell h2", Area(left, y + 2.0, zero, y + ROW - 2.0), "staleness");
                 drawing.rect("cell h4", Area(zero, y + 2.0, right, y + ROW - 2.0), "latency");
                 drawing.line("axis", (zero, y), (zero, y + ROW));
                 drawing.text_within(left - 5.0, y + 14.0, Anchor::End, Face::Plain, &stale, NUMBER - 5.0);

@@ -17,14 +17,16 @@
 //!
 //! | picture | its question |
 //! | --- | --- |
-//! | [`Front`] | which candidates are worth considering: latency today, latency after the feared loss, cost |
-//! | [`Flip`] | when another strategy becomes the better one |
+//! | [`Map`] | where the clients, the replicas and their quorums are |
+//! | [`Inputs`], [`RoundTripTable`] | how the scenario was understood |
+//! | [`Front`] | which candidates are worth considering: mean latency when healthy and after a failure, and cost |
+//! | [`Crossovers`] | when another strategy becomes the better one |
 //! | [`WhoPays`] | how long the clients of each region wait |
 //! | [`Tail`] | how slow the slowest operations are |
 //! | [`Fault`] | what clients notice when something fails |
 //! | [`Knee`] | how much load is carried before clients wait for it |
 //! | [`Lanes`] | what one write waits for |
-//! | [`Knob`] | what a setting changes |
+//! | [`ValidationCurve`] | what a setting changes |
 //! | [`Losses`] | which losses stop reads or writes |
 //! | [`Levels`] | what weaker reads save in each region, and what they miss |
 //!
@@ -36,41 +38,50 @@
 //!
 //! What is not here: simulating, measuring and ranking, reading files, and pictures that move.
 
+mod annotated;
 mod chart;
+mod crossovers;
 mod draw;
 mod fault;
-mod flip;
 mod front;
 mod grid;
+mod inputs;
 mod knee;
-mod knob;
 mod lanes;
 mod levels;
 mod losses;
+mod map;
 mod page;
-mod pens;
+mod palette;
 mod picture;
 mod scale;
 mod style;
 mod tail;
 mod text;
 mod unit;
+mod validation_curve;
 mod who_pays;
 
 #[cfg(test)]
 mod tests;
 
+pub use annotated::Annotated;
+pub use crossovers::{ConfirmedCrossovers, Crossing, Crossovers};
 pub use fault::{Fault, Span};
-pub use flip::{Crossing, Flip};
 pub use front::{Candidate, Front};
+pub use inputs::{Inputs, RoundTripTable};
 pub use knee::Knee;
-pub use knob::Knob;
 pub use lanes::{Lanes, Message};
 pub use levels::{Levels, RegionReads};
 pub use losses::{Loss, Losses, Outcome};
+pub use map::{Map, Site};
 pub use page::{Page, Section, html, svg};
-pub use pens::Pens;
+pub use palette::Palette;
 pub use picture::{Line, Picture, Row};
 pub use tail::Tail;
 pub use unit::{Axis, Unit};
+pub use validation_curve::ValidationCurve;
 pub use who_pays::WhoPays;
+
+#[doc(hidden)]
+pub use {crossovers::Crossovers as Flip, palette::Palette as Pens, validation_curve::ValidationCurve as Knob};

@@ -3,7 +3,7 @@
 use crate::grid::{Cell, Grid};
 use crate::scale::real;
 use crate::text::{list, name};
-use crate::{Pens, Picture, Unit};
+use crate::{Palette, Picture, Unit};
 
 /// What may fail?
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -63,12 +63,12 @@ impl Picture for Losses {
         self.strategies.clone()
     }
 
-    fn draw(&self, width: u32, _pens: &Pens) -> String {
+    fn draw(&self, width: u32, _palette: &Palette) -> String {
         self.grid().draw(width, self)
     }
 
-    fn fragment(&self, pens: &Pens) -> String {
-        self.grid().html(pens, self)
+    fn fragment(&self, palette: &Palette) -> String {
+        self.grid().html(palette, self)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::picture::WIDE;
 use crate::text::{Face, escape, sentence, wrap};
-use crate::{Pens, Picture, style};
+use crate::{Palette, Picture, style};
 
 /// The report: a verdict, the pictures that show why, and how to run what it recommends.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Page {
     /// assert!(page.html().contains("How slow are the slowest operations?"));
     /// ```
     pub fn html(&self) -> String {
-        let pens = Pens::new(self.sections.iter().flat_map(|section| section.picture.names()));
+        let palette = Palette::new(self.sections.iter().flat_map(|section| section.picture.names()));
         let mut body = String::new();
         if !self.title.is_empty() {
             body += &format!("<p class=\"title\">{}</p>\n", escape(&self.title));
@@ -57,7 +57,7 @@ impl Page {
             body += &format!("<pre><code>{}</code></pre>\n", lines.join("\n"));
         }
         body.extend(self.summary.iter().map(|text| format!("<p>{}</p>\n", sentence(text))));
-        body.extend(self.sections.iter().map(|section| section.html(&pens)));
+        body.extend(self.sections.iter().map(|section| section.html(&palette)));
         if !self.made.is_empty() {
             let made = self.made.iter().map(|(name, value)| format!("<dt>{}</dt><dd>{}</dd>\n", escape(name), sentence(value)));
             body += &format!("<footer>\n<dl>\n{}</dl>\n</footer>\n", made.collect::<String>());
@@ -68,24 +68,27 @@ impl Page {
 }
 
 impl Section {
-    fn html(&self, pens: &Pens) -> String {
+    fn html(&self, palette: &Palette) -> String {
         let note = if self.note.is_empty() { String::new() } else { format!("<p class=\"note\">{}</p>\n", sentence(&self.note)) };
         let (question, answer) = (sentence(&self.picture.question()), sentence(&self.picture.answer()));
-        format!("<section>\n<h2>{question}</h2>\n<p>{answer}</p>\n<figure>\n{}</figure>\n{note}</section>\n", self.picture.fragment(pens))
+        format!(
+            "<section>\n<h2>{question}</h2>\n<p>{answer}</p>\n<figure>\n{}</figure>\n{note}</section>\n",
+            self.picture.fragment(palette)
+        )
     }
 }
 
 /// A picture as an HTML file of its own, with its question and answer.
 pub fn html(picture: &dyn Picture) -> String {
     let (question, answer) = (picture.question(), picture.answer());
-    let figure = picture.fragment(&Pens::new(picture.names()));
+    let figure = picture.fragment(&Palette::new(picture.names()));
     file(&question, &format!("<h1>{}</h1>\n<p>{}</p>\n<figure>\n{figure}</figure>\n", sentence(&question), sentence(&answer)))
 }
 
 /// A picture as an SVG file of its own, with its question and answer.
 pub fn svg(picture: &dyn Picture) -> String {
     const MARGIN: f64 = 20.0;
-    let drawing = picture.draw(WIDE, &Pens::new(picture.names()));
+    let drawing = picture.draw(WIDE, &Palette::new(picture.names()));
     let (wide, high) = size(&drawing);
     let mut texts = String::new();
     let mut y = MARGIN;

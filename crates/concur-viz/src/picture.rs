@@ -1,6 +1,6 @@
 //! What a picture is, and the data that several have in common.
 
-use crate::Pens;
+use crate::Palette;
 
 /// The width of a drawing on a wide screen and in a file of its own, in pixels.
 pub(crate) const WIDE: u32 = 720;
@@ -21,17 +21,17 @@ pub trait Picture {
     }
 
     /// The drawing as an `<svg>` element, so many pixels wide. Its text has the same size at every width.
-    fn draw(&self, width: u32, pens: &Pens) -> String;
+    fn draw(&self, width: u32, palette: &Palette) -> String;
 
     /// The drawing as part of an HTML page of any width: as it stands, [`draw`](Self::draw) for a wide screen and for a narrow one, of which the page
     /// shows one. Tables are HTML here.
-    fn fragment(&self, pens: &Pens) -> String {
+    fn fragment(&self, palette: &Palette) -> String {
         format!(
             "<div class=\"wide\">{}</div>
 <div class=\"narrow\">{}</div>
 ",
-            self.draw(WIDE, pens),
-            self.draw(NARROW, pens)
+            self.draw(WIDE, palette),
+            self.draw(NARROW, palette)
         )
     }
 }

@@ -77,6 +77,15 @@ impl Scale {
         self.at(value).min(self.to + OVERHANG - half).max(half)
     }
 
+    /// The name of an axis, with its scale unless that is linear.
+    pub(crate) fn label(&self, name: &str) -> String {
+        match self.spread {
+            Spread::Even => name.into(),
+            Spread::Log => format!("{name} (log scale)"),
+            Spread::Root => format!("{name} (square-root scale)"),
+        }
+    }
+
     pub(crate) fn holds(&self, value: f64) -> bool {
         (self.low..=self.high).contains(&value)
     }

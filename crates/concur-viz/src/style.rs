@@ -2,7 +2,7 @@
 //!
 //! Drawings use plain colours and `currentColor`, no variables, since programs other than browsers read them as well.
 
-use crate::pens::PENS;
+use crate::palette::STYLES;
 
 /// The colours of one kind of paper.
 struct Paper {
@@ -46,6 +46,7 @@ text.q{font-size:19px;font-weight:600}text.a{font-size:14px}
 .dot{fill:currentColor;stroke-width:1.2}.ring{stroke:currentColor;stroke-width:2.4}
 .found{stroke-dasharray:2 3}.shade{opacity:.16}.empty{fill:none;stroke-dasharray:4 4}.cell,.chosen{rx:4px}
 text.b tspan.s{font-size:12px;font-weight:400}.beaten text.b{font-weight:400}.lane{opacity:.45}.reach{stroke:transparent;stroke-width:14}.way{stroke-width:1}.other .way{opacity:.55}
+.quorum{stroke:currentColor;stroke-width:2}.route{stroke:currentColor;stroke-width:1.6;stroke-dasharray:2 4}.clients{fill:currentColor;opacity:.35}
 .awaited .way{stroke:currentColor;stroke-width:2.6}.awaited .head{fill:currentColor}.message:hover .way{stroke-width:4;opacity:1}
 ";
 
@@ -72,7 +73,7 @@ footer{margin-top:56px;padding-top:16px;font-size:14px}dl{display:grid;grid-temp
 
 /// The style of drawings.
 pub(crate) fn drawing() -> String {
-    let dashes = PENS.iter().enumerate().filter(|(_, pen)| !pen.2.is_empty());
+    let dashes = STYLES.iter().enumerate().filter(|(_, pen)| !pen.2.is_empty());
     let dashes: String = dashes.map(|(index, pen)| format!(".line.d{index}{{stroke-dasharray:{}}}", pen.2)).collect();
     let dark = colours(&DARK, |pen| pen.1);
     format!(
@@ -98,13 +99,13 @@ pub(crate) fn page() -> String {
 }
 
 fn colours(paper: &Paper, pen: fn(&(&'static str, &'static str, &'static str)) -> &'static str) -> String {
-    let pens: String = PENS.iter().enumerate().map(|(index, colours)| format!(".p{index}{{color:{}}}", pen(colours))).collect();
+    let palette: String = STYLES.iter().enumerate().map(|(index, colours)| format!(".p{index}{{color:{}}}", pen(colours))).collect();
     let heat: String =
         paper.heat.iter().enumerate().map(|(index, colour)| format!(".h{index}{{background:{colour};fill:{colour}}}")).collect();
     let Paper { paper, ink, soft, rule, tint, .. } = paper;
     format!(
         "text{{fill:{ink};stroke:{paper}}}text.s,tspan.s,.beaten text.b{{fill:{soft}}}.paper,.ring{{fill:{paper}}}.dot{{stroke:{paper}}}.ink{{color:{soft}}}\
          .grid{{stroke:{rule}}}.axis,.tick,.lane,.empty,.given,.other .way{{stroke:{soft}}}.found{{stroke:{ink}}}.shade,.other .head{{fill:{soft}}}\
-         .chosen{{fill:{tint}}}.sum{{background:none;fill:none}}.cell~text,.first text{{stroke:none}}{pens}{heat}"
+         .chosen{{fill:{tint}}}.land{{fill:{rule}}}.sum{{background:none;fill:none}}.cell~text,.first text{{stroke:none}}{palette}{heat}"
     )
 }

@@ -3,14 +3,14 @@
 use crate::chart::{Chart, Mark};
 use crate::scale::{Spread, real};
 use crate::text::name;
-use crate::{Axis, Line, Pens, Picture, Row, Unit};
+use crate::{Axis, Line, Palette, Picture, Row, Unit};
 
 /// How slow are the slowest operations?
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tail {
     /// For each strategy the latencies of its operations, in ms, in any order.
     pub rows: Vec<Row>,
-    /// The latency that 99 of 100 operations shall keep, in ms.
+    /// The goal for the p99 latency, in ms.
     pub goal_ms: Option<f64>,
 }
 
@@ -23,8 +23,8 @@ impl Picture for Tail {
         let known: Vec<(&str, Vec<f64>)> = self.sorted();
         let Some((first, writes)) = known.first() else { return "No operations were measured.".into() };
         let ms = |writes: &[f64], share: f64| Unit::Milliseconds.text(within(writes, share));
-        let mut out = format!("With {}, half of the operations take up to {}", name(first), ms(writes, 0.5));
-        out += &format!(", 99 of 100 up to {}.", ms(writes, 0.99));
+        let mut out = format!("With {}, operations take {} (median)", name(first), ms(writes, 0.5));
+        out += &format!(" and {} (p99).", ms(writes, 0.99));
         if writes.len() < 100 {
             out += &format!(" These are only {} operations.", writes.len());
         }
@@ -49,20 +49,19 @@ impl Picture for Tail {
         self.rows.iter().map(|row| row.name.clone()).collect()
     }
 
-    fn draw(&self, width: u32, pens: &Pens) -> String {
+    fn draw(&self, width: u32, palette: &Palette) -> String {
         let known = self.sorted();
         let lines: Vec<Line> = known.iter().map(|(name, writes)| Line::new(*name, steps(writes))).collect();
         let values = known.iter().map(|(_, writes)| format!("p99 {}", Unit::Milliseconds.text(within(writes, 0.99)))).collect();
         let goal = self.goal_ms.filter(|goal| real(*goal)).map(|goal| Mark::given(goal, format!("goal {}", Unit::Milliseconds.text(goal))));
-        let (x, y) =
-            (Axis::new("how long an operation takes", Unit::Milliseconds), Axis::new("share of operations that take longer", Unit::Share));
+        let (x, y) = (Axis::new("latency", Unit::Milliseconds), Axis::new("share of slower operations", Unit::Share));
         let ends = known.iter().map(|(_, writes)| (writes[0], writes[writes.len() - 1]));
         let (low, high) = ends.fold((f64::MAX, 0.0), |(low, high), (first, last)| (low.min(first), f64::max(high, last)));
         let spread = if low > 0.0 && high / low > 8.0 { Spread::Log } else { Spread::Even };
         let levels = [(1.0, "all"), (0.5, "half"), (0.1, "1 in 10"), (0.01, "1 in 100"), (0.001, "1 in 1,000")];
         let levels = levels.map(|(at, label)| (at, label.to_owned())).to_vec();
         Chart { x: &x, y: &y, lines: &lines, values, marks: goal.into_iter().collect(), levels, spread: Some(spread) }
-            .draw(width, pens, self)
+            .draw(width, palette, self)
     }
 }
 
@@ -113,10 +112,7 @@ mod tests {
     fn shares_are_counted_from_the_fastest() {
         let writes = (1..=1000).rev().map(f64::from);
         let tail = Tail { rows: vec![Row::new("raft", writes)], goal_ms: Some(900.0) };
-        assert_eq!(
-            tail.answer(),
-            "With raft, half of the operations take up to 500 ms, 99 of 100 up to 990 ms. The goal of 900 ms is missed."
-        );
+        assert_eq!(tail.answer(), "With raft, operations take 500 ms (median) and 990 ms (p99). The goal of 900 ms is missed.");
     }
 
     #[test]
@@ -125,7 +121,7 @@ mod tests {
             let row = |(name, most): &(&str, f64)| Row::new(*name, (1..=100).map(|at| f64::from(at) * most));
             Tail { rows: [("raft", 1.0)].iter().chain(others).map(row).collect(), goal_ms: None }.answer()
         };
-        let own = "With raft, half of the operations take up to 50 ms, 99 of 100 up to 99 ms.";
+        let own = "With raft, operations take 50 ms (median) and 99 ms (p99).";
         assert_eq!(answer(&[]), own);
         assert_eq!(answer(&[("paxos", 1.0)]), format!("{own} The tail of paxos is as long."));
         assert_eq!(answer(&[("paxos", 3.0), ("epaxos", 2.0)]), format!("{own} Every other tail is longer; epaxos is next with 198 ms."));

@@ -4,8 +4,8 @@
 
 use crate::text::{self, Face};
 use crate::{
-    Axis, Candidate, Crossing, Fault, Flip, Front, Knee, Knob, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, Pens, Picture,
-    RegionReads, Row, Section, Span, Tail, Unit, WhoPays, html, svg,
+    Axis, Candidate, Crossing, Crossovers, Fault, Front, Knee, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, Palette, Picture,
+    RegionReads, Row, Section, Span, Tail, Unit, ValidationCurve, WhoPays, html, svg,
 };
 
 const NAMES: [&str; 16] = [
@@ -86,12 +86,33 @@ impl Odd {
         let outcome = |odd: &mut Self| Outcome { reads: odd.below(2) == 0, writes: odd.below(2) == 0, pause_ms: odd.number() };
         vec![
             Box::new(Front { fear: self.name(), cost: self.axis(), candidates: self.many(15, candidate) }),
-            Box::new(Flip {
+            Box::new(Crossovers {
                 axis: self.axis(),
                 measure: self.axis(),
                 lines: self.many(9, Self::line),
                 flips: self.many(4, |odd| Crossing { at: odd.number(), winner: odd.name() }),
                 today: self.given(),
+            }),
+            Box::new(crate::ConfirmedCrossovers(Crossovers {
+                axis: self.axis(),
+                measure: self.axis(),
+                lines: self.many(9, Self::line),
+                flips: self.many(4, |odd| Crossing { at: odd.number(), winner: odd.name() }),
+                today: self.given(),
+            })),
+            Box::new(crate::Inputs { entries: self.many(8, |odd| (odd.name(), odd.name())) }),
+            Box::new(crate::RoundTripTable { rows: self.many(15, Self::row), estimated: vec![(0, 1)], sources: self.name() }),
+            Box::new(crate::Map {
+                strategy: self.name(),
+                sites: self.many(6, |odd| crate::Site {
+                    name: odd.name(),
+                    position: Some((odd.below(182) as f64 - 90.0, odd.below(365) as f64 - 180.0)),
+                    clients: odd.number(),
+                    replicas: odd.below(3),
+                    leads: odd.below(4) == 0,
+                    coordinator: Some(odd.below(7)),
+                    quorum: odd.many(4, |odd| odd.below(7)),
+                }),
             }),
             Box::new(WhoPays { regions: self.many(20, Self::name), rows: self.many(9, Self::row) }),
             Box::new(Tail { rows: self.many(6, Self::row), goal_ms: self.given() }),
@@ -108,7 +129,7 @@ impl Odd {
                 answered_ms: self.given(),
                 messages: self.many(20, Self::message),
             }),
-            Box::new(Knob { knob: self.axis(), measure: self.axis(), lines: self.many(5, Self::line), set: self.given() }),
+            Box::new(ValidationCurve { knob: self.axis(), measure: self.axis(), lines: self.many(5, Self::line), set: self.given() }),
             Box::new(Losses {
                 strategies: self.many(7, Self::name),
                 losses: self.many(50, |odd| Loss { name: odd.name(), outcomes: odd.many(8, outcome) }),
@@ -183,9 +204,9 @@ fn texts(drawing: &str) -> Vec<(crate::draw::Area, String)> {
 fn no_text_covers_another_or_leaves_the_drawing() {
     for seed in 0..100 {
         for (index, picture) in Odd(seed).pictures().iter().enumerate() {
-            let pens = Pens::new(picture.names());
+            let palette = Palette::new(picture.names());
             for width in [360, 720] {
-                let drawing = picture.draw(width, &pens);
+                let drawing = picture.draw(width, &palette);
                 let texts = texts(&drawing);
                 let at = || format!("seed {seed}, picture {index}, {width} px");
                 for (place, (area, text)) in texts.iter().enumerate() {
@@ -225,19 +246,19 @@ fn any_data_gives_a_page() {
 fn no_data_says_what_is_missing() {
     let pictures: [Box<dyn Picture>; 10] = [
         Box::new(Front::default()),
-        Box::new(Flip::default()),
+        Box::new(Crossovers::default()),
         Box::new(WhoPays::default()),
         Box::new(Tail::default()),
         Box::new(Fault::default()),
         Box::new(Knee::default()),
         Box::new(Lanes::default()),
-        Box::new(Knob::default()),
+        Box::new(ValidationCurve::default()),
         Box::new(Losses::default()),
         Box::new(Levels::default()),
     ];
     for picture in pictures {
         assert!(picture.answer().starts_with("No "), "{}", picture.answer());
-        assert!(picture.fragment(&Pens::default()).contains("There is nothing to draw."), "{}", picture.question());
+        assert!(picture.fragment(&Palette::default()).contains("There is nothing to draw."), "{}", picture.question());
     }
 }
 
@@ -248,7 +269,7 @@ fn much_data_gives_a_small_page() {
     let rows: Vec<Row> = lines.iter().map(|line| Row::new(line.name.clone(), line.points.iter().map(|point| point.1 + 1.0))).collect();
     let sections = vec![
         Fault { lines: lines.clone(), ..Fault::default() }.into(),
-        Flip { lines: lines.clone(), ..Flip::default() }.into(),
+        Crossovers { lines: lines.clone(), ..Crossovers::default() }.into(),
         Knee { lines }.into(),
         Tail { rows, ..Tail::default() }.into(),
     ];

@@ -3,7 +3,7 @@
 use crate::grid::{Cell, Grid};
 use crate::scale::real;
 use crate::text::name;
-use crate::{Pens, Picture, Row, Unit};
+use crate::{Palette, Picture, Row, Unit};
 
 /// Who pays?
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -42,12 +42,12 @@ impl Picture for WhoPays {
         self.rows.iter().map(|row| row.name.clone()).collect()
     }
 
-    fn draw(&self, width: u32, _pens: &Pens) -> String {
+    fn draw(&self, width: u32, _palette: &Palette) -> String {
         self.grid().draw(width, self)
     }
 
-    fn fragment(&self, pens: &Pens) -> String {
-        self.grid().html(pens, self)
+    fn fragment(&self, palette: &Palette) -> String {
+        self.grid().html(palette, self)
     }
 }
 
@@ -72,7 +72,7 @@ impl WhoPays {
             return Grid::default();
         }
         let columns = self.regions.iter().cloned().chain(["worst".into()]).collect();
-        let caption = "Milliseconds until the answer, by the client's region. Green is the least there; the stronger the orange, the more times as long.";
+        let caption = "Mean latency in milliseconds, by the client's region. Green is the lowest in a region; the stronger the orange, the higher above it.";
         Grid { corner: String::new(), columns, rows, caption: caption.into() }
     }
 

@@ -3,11 +3,11 @@
 use crate::chart::{Chart, Mark, ascending};
 use crate::scale::real;
 use crate::text::name;
-use crate::{Axis, Line, Pens, Picture};
+use crate::{Axis, Line, Palette, Picture};
 
 /// When would the answer change?
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Flip {
+pub struct Crossovers {
     /// What changes, such as the share of writes that meet on one key.
     pub axis: Axis,
     /// What is compared, such as the latency of a write. Rates are better when they are high, everything else when it is low.
@@ -29,7 +29,40 @@ pub struct Crossing {
     pub winner: String,
 }
 
-impl Picture for Flip {
+/// [`Crossovers`] that reports its [`flips`](Crossovers::flips) alone, where other crossings of the lines may be noise.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ConfirmedCrossovers(pub Crossovers);
+
+impl Picture for ConfirmedCrossovers {
+    fn question(&self) -> String {
+        self.0.question()
+    }
+
+    fn answer(&self) -> String {
+        let (Crossovers { lines, measure, flips, .. }, axis) = (&self.0, self.0.axis_name());
+        let [first, _, ..] = &ascending(lines)[..] else { return self.0.answer() };
+        let (own, measure) = (name(&first.name), name(&measure.name));
+        let crossover = |flip: &Crossing| {
+            let side = if self.0.today.is_some_and(|today| flip.at < today) { "below" } else { "above" };
+            format!("With the {axis} {side} {}, {} has a better {measure} than {own}.", self.0.axis.unit.text(flip.at), name(&flip.winner))
+        };
+        if flips.is_empty() {
+            return format!("No confirmed crossover: no other strategy overtakes {own} in {measure} as the {axis} changes.");
+        }
+        flips.iter().map(crossover).collect::<Vec<_>>().join(" ")
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.names()
+    }
+
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        let confirmed: Vec<Crossing> = self.0.flips.iter().filter(|flip| real(flip.at)).cloned().collect();
+        self.0.draw_marked(&confirmed, |flip| format!("crossover at {}", self.0.axis.unit.text(flip.at)), width, palette, self)
+    }
+}
+
+impl Picture for Crossovers {
     fn question(&self) -> String {
         "When would the answer change?".into()
     }
@@ -72,20 +105,30 @@ impl Picture for Flip {
         self.lines.iter().map(|line| line.name.clone()).collect()
     }
 
-    fn draw(&self, width: u32, pens: &Pens) -> String {
-        let lines = ascending(&self.lines);
-        let found = self.crossings(&lines);
-        // Lines that are level cross all the time.
-        let flips = found.iter().take(4).map(|flip| Mark::found(flip.at, format!("{} from {}", flip.winner, self.axis.unit.text(flip.at))));
-        let today =
-            self.today.filter(|today| real(*today)).map(|today| Mark::given(today, format!("today {}", self.axis.unit.text(today))));
-        let marks = today.into_iter().chain(flips).collect();
-        Chart { x: &self.axis, y: &self.measure, lines: &lines, values: Vec::new(), marks, levels: Vec::new(), spread: None }
-            .draw(width, pens, self)
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        let label = |flip: &Crossing| format!("{} from {}", flip.winner, self.axis.unit.text(flip.at));
+        self.draw_marked(&self.crossings(&ascending(&self.lines)), label, width, palette, self)
     }
 }
 
-impl Flip {
+impl Crossovers {
+    fn draw_marked(
+        &self,
+        crossings: &[Crossing],
+        label: impl Fn(&Crossing) -> String,
+        width: u32,
+        palette: &Palette,
+        picture: &dyn Picture,
+    ) -> String {
+        // Lines that are level cross all the time.
+        let crossings = crossings.iter().take(4).map(|flip| Mark::found(flip.at, label(flip)));
+        let today =
+            self.today.filter(|today| real(*today)).map(|today| Mark::given(today, format!("today {}", self.axis.unit.text(today))));
+        let (lines, marks) = (ascending(&self.lines), today.into_iter().chain(crossings).collect());
+        Chart { x: &self.axis, y: &self.measure, lines: &lines, values: Vec::new(), marks, levels: Vec::new(), spread: None }
+            .draw(width, palette, picture)
+    }
+
     fn axis_name(&self) -> String {
         if self.axis.name.is_empty() { "value".into() } else { name(&self.axis.name) }
     }
@@ -158,28 +201,28 @@ mod tests {
     use super::*;
     use crate::Unit;
 
-    fn flip() -> Flip {
-        Flip {
+    fn flip() -> Crossovers {
+        Crossovers {
             axis: Axis::new("share of writes on one key", Unit::Share),
             measure: Axis::new("latency of a write", Unit::Milliseconds),
             lines: vec![Line::new("epaxos", [(0.0, 100.0), (0.2, 200.0)]), Line::new("multipaxos", [(0.0, 150.0), (0.2, 150.0)])],
-            ..Flip::default()
+            ..Crossovers::default()
         }
     }
 
     #[test]
     fn lines_cross_where_the_best_one_changes() {
-        let today = Flip { today: Some(0.01), ..flip() };
+        let today = Crossovers { today: Some(0.01), ..flip() };
         let answer = "With the share of writes on one key above 10 %, multipaxos is better than epaxos. Today it is 1 %.";
         assert_eq!(today.answer(), answer);
-        let later = Flip { today: Some(0.15), ..flip() };
+        let later = Crossovers { today: Some(0.15), ..flip() };
         let answer = "With the share of writes on one key below 10 %, epaxos is better than multipaxos. Today it is 15 %.";
         assert_eq!(later.answer(), answer);
     }
 
     #[test]
     fn found_flips_count_more_than_lines() {
-        let found = Flip { flips: vec![Crossing { at: 0.02, winner: "multipaxos".into() }], ..flip() };
+        let found = Crossovers { flips: vec![Crossing { at: 0.02, winner: "multipaxos".into() }], ..flip() };
         assert!(found.answer().contains("above 2 %"), "{}", found.answer());
     }
 

@@ -3,11 +3,11 @@
 use crate::chart::{Chart, Mark, ascending};
 use crate::scale::real;
 use crate::text::name;
-use crate::{Axis, Line, Pens, Picture};
+use crate::{Axis, Line, Palette, Picture};
 
 /// What does a setting change?
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Knob {
+pub struct ValidationCurve {
     /// The setting, such as "batches in flight".
     pub knob: Axis,
     /// What it is judged by. Rates are better when they are high, everything else when it is low.
@@ -18,7 +18,7 @@ pub struct Knob {
     pub set: Option<f64>,
 }
 
-impl Picture for Knob {
+impl Picture for ValidationCurve {
     fn question(&self) -> String {
         format!("What does the {} change?", self.name())
     }
@@ -52,7 +52,7 @@ impl Picture for Knob {
         self.lines.iter().map(|line| line.name.clone()).collect()
     }
 
-    fn draw(&self, width: u32, pens: &Pens) -> String {
+    fn draw(&self, width: u32, palette: &Palette) -> String {
         let lines = ascending(&self.lines);
         let set = self.set.filter(|set| real(*set)).map(|set| Mark::given(set, format!("set: {}", self.knob.unit.text(set))));
         let best = lines.first().filter(|line| line.points.len() > 1).map(|line| self.best(line));
@@ -61,11 +61,11 @@ impl Picture for Knob {
             .map(|best| Mark::found(best.0, format!("{} at {}", self.most(), self.knob.unit.text(best.0))));
         let marks = set.into_iter().chain(best).collect();
         Chart { x: &self.knob, y: &self.measure, lines: &lines, values: Vec::new(), marks, levels: Vec::new(), spread: None }
-            .draw(width, pens, self)
+            .draw(width, palette, self)
     }
 }
 
-impl Knob {
+impl ValidationCurve {
     fn name(&self) -> String {
         if self.knob.name.trim().is_empty() { "setting".into() } else { name(&self.knob.name) }
     }
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn values_that_are_as_good_are_said() {
-        let picture = Knob {
+        let picture = ValidationCurve {
             knob: Axis::new("batches in flight", Unit::Count),
             measure: Axis::new("latency of a write", Unit::Milliseconds),
             lines: vec![Line::new("multipaxos", [(1.0, 286.0), (2.0, 145.0), (4.0, 143.0), (8.0, 160.0)])],
@@ -108,7 +108,7 @@ mod tests {
         let answer = |points: &[(f64, f64)], measure: Unit| {
             let lines = vec![Line::new("raft", points.iter().copied())];
             let knob = Axis::new("number of replicas", Unit::Of("replicas".into()));
-            Knob { knob, measure: Axis::new("rate", measure), lines, set: Some(3.0) }.answer()
+            ValidationCurve { knob, measure: Axis::new("rate", measure), lines, set: Some(3.0) }.answer()
         };
         let ms = Unit::Milliseconds;
         assert_eq!(answer(&[(1.0, 70.0)], ms.clone()), "Only 1 replica was tried: with raft, the rate is 70 ms.");

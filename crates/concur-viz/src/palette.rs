@@ -3,12 +3,12 @@
 /// Gives each name of a page one colour and one dash, so that it looks the same in all pictures. A protocol has the same ones on every page, unless two
 /// candidates of one protocol share the page.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Pens {
+pub struct Palette {
     names: Vec<(String, usize)>,
 }
 
 /// Colours for light and dark paper, and dashes. Each colour reads as text on its paper.
-pub(crate) const PENS: [(&str, &str, &str); 8] = [
+pub(crate) const STYLES: [(&str, &str, &str); 8] = [
     ("#0a62a9", "#6db5f5", ""),
     ("#b34a00", "#ff9f62", "8 3"),
     ("#0b7455", "#42cba0", "2 3"),
@@ -26,35 +26,35 @@ const SEED: u32 = 191_652;
 fn own(name: &str) -> Option<usize> {
     let word = name.split(|letter: char| !letter.is_alphanumeric()).next().filter(|word| !word.is_empty())?;
     let hash = word.bytes().fold(SEED, |hash, byte| (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193));
-    Some((hash >> 16) as usize % PENS.len())
+    Some((hash >> 16) as usize % STYLES.len())
 }
 
-impl Pens {
-    /// Pens for these names; one that comes twice has one.
+impl Palette {
+    /// A palette for these names; one that comes twice has one.
     pub fn new(names: impl IntoIterator<Item = String>) -> Self {
-        let mut pens = Self::default();
+        let mut palette = Self::default();
         let mut open = Vec::new();
         for name in names {
-            if pens.find(&name).is_some() || open.contains(&name) {
+            if palette.find(&name).is_some() || open.contains(&name) {
                 continue;
             }
             match own(&name) {
-                Some(pen) if pens.names.iter().all(|(_, taken)| *taken != pen) => pens.names.push((name, pen)),
+                Some(pen) if palette.names.iter().all(|(_, taken)| *taken != pen) => palette.names.push((name, pen)),
                 _ => open.push(name),
             }
         }
         for name in open {
-            let free = (0..).find(|pen| pens.names.iter().all(|(_, taken)| taken != pen)).unwrap_or(0);
-            pens.names.push((name, free));
+            let free = (0..).find(|pen| palette.names.iter().all(|(_, taken)| taken != pen)).unwrap_or(0);
+            palette.names.push((name, free));
         }
-        pens
+        palette
     }
 
     /// The classes of what is drawn for this name. `color` and `stroke-dasharray` follow from them.
     pub fn class(&self, name: &str) -> String {
-        let pen = self.find(name).unwrap_or(PENS.len() - 1);
+        let pen = self.find(name).unwrap_or(STYLES.len() - 1);
         // After all colours have been used, they come again with other dashes.
-        format!("p{} d{}", pen % PENS.len(), (pen + pen / PENS.len()) % PENS.len())
+        format!("p{} d{}", pen % STYLES.len(), (pen + pen / STYLES.len()) % STYLES.len())
     }
 
     fn find(&self, name: &str) -> Option<usize> {
