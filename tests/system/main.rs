@@ -20,6 +20,7 @@ mod etcd_startup;
 #[cfg(target_os = "linux")]
 mod group_threads;
 mod identity;
+mod lab;
 mod large_requests;
 mod membership;
 #[cfg(target_os = "linux")]

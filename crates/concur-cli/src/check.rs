@@ -2,7 +2,7 @@
 
 mod latency;
 mod replay;
-mod topology;
+pub(crate) mod topology;
 
 use crate::exit::{Exit, Failure, Outcome, Tone, say};
 use crate::output::Output;
@@ -56,6 +56,9 @@ pub(crate) struct Check {
     /// A CSV file of round trips in milliseconds: `site,A,B`, then a line for each site [default: the published tables]
     #[arg(long, env = "CONCUR_TOPOLOGY", requires = "latency", value_name = "FILE")]
     topology: Option<PathBuf>,
+    /// Cloud regions in place of a file, such as `frankfurt,us-east-1,seoul`
+    #[arg(long, env = "CONCUR_REGIONS", requires = "latency", conflicts_with = "topology", value_delimiter = ',', value_name = "NAMES")]
+    regions: Vec<String>,
     #[command(flatten)]
     output: Output,
 }
@@ -73,7 +76,7 @@ impl Check {
         if self.latency {
             let one = self.strategy.is_some().then(|| self.strategy()).transpose()?;
             let strategies = one.map_or_else(|| concur::registry().to_vec(), |strategy| vec![strategy]);
-            return latency::run(&strategies, self.topology.as_deref(), &self.output);
+            return latency::run(&strategies, self.topology.as_deref(), &self.regions, &self.output);
         }
         if let Some(seed) = self.seed
             && on_the_command_line("--seeds")

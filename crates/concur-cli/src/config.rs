@@ -69,6 +69,7 @@ fn prediction_value(prediction: &Prediction) -> Value {
         "regions_needed": prediction.regions_needed,
         "leader": prediction.leader,
         "leader_preferred": prediction.leader_preferred,
+    "round_trips": prediction.source.map(|source| source.to_string()),
         "latencies": prediction.latencies.iter().map(latency).collect::<Vec<_>>(),
     })
 }
@@ -119,6 +120,9 @@ fn prediction_text(prediction: &Prediction, warnings: usize, text: &mut String) 
             table.row(cells);
         }
         text.push_str(&table.text());
+    }
+    if let Some(source) = prediction.source.filter(|source| *source != concur::RoundTripSource::Given) {
+        let _ = writeln!(text, "some round trips were {source}; `[[link]]` tables give your own");
     }
 }
 

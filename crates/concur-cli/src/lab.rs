@@ -5,8 +5,8 @@ use crate::output::{Output, Table, write};
 use crate::text;
 use clap::{Args, ValueEnum};
 use concur::Scenario;
-use concur_lab::{EXAMPLE, Found, FoundRow, PICTURES, Progress, Search, SearchError};
-use serde_json::{Value, json};
+use concur_lab::{Comparison, EXAMPLE, FIGURES, LatencySummary, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
+use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 /// Find the strategy, placement and leader that serve your clients best
 ///
-/// The file says where clients are, what they do and which losses are feared: `concur lab --example` prints one. Without a file, that one is
+/// The file says where clients are, what they do and which failures to survive: `concur lab --example` prints one. Without a file, that one is
 /// used. The answer comes with a report, a table of all candidates, and the file with which `concur serve` runs what was chosen.
 #[derive(Debug, Args)]
 pub(crate) struct Lab {
-    /// The scenario: a system's file with `[clients]`, `[workload]` and `[[fear]]`; `-` reads standard input
+    /// The scenario: a system's file with `[clients]`, `[workload]` and `[[failure]]`; `-` reads standard input
     file: Option<PathBuf>,
     /// Print the example file, and do nothing else
     #[arg(long, env = "CONCUR_EXAMPLE")]
@@ -27,7 +27,7 @@ pub(crate) struct Lab {
     #[arg(long, env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
     dir: PathBuf,
     #[command(flatten)]
-    effort: Effort,
+    search: SearchArgs,
     #[command(flatten)]
     output: Output,
 }
@@ -43,22 +43,29 @@ pub(crate) struct Viz {
     #[arg(long, env = "CONCUR_VIZ_TO", value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
-    effort: Effort,
+    search: SearchArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Picture {
-    /// Candidates by latency now, after the feared loss, and cost
+    /// Clients, replicas, the leader and each region's nearest quorum
+    Map,
+    /// The scenario as it was understood
+    Scenario,
+    /// The round trips, with the estimates marked
+    RoundTrips,
+    /// Candidates by mean latency when healthy and after a failure, and by traffic
     Front,
-    /// When another strategy becomes the better one
+    /// The p99 latency by conflict rate, with its crossover
+    #[value(alias = "crossovers")]
     Flip,
     /// How long the clients of each region wait
     WhoPays,
     /// How slow the slowest operations are
     Tail,
-    /// What clients notice of the feared loss
+    /// Throughput during the worst failure
     Fault,
-    /// How much load is carried
+    /// Latency by throughput
     Knee,
     /// What one write waits for
     Lanes,
@@ -71,8 +78,11 @@ enum Picture {
 }
 
 #[derive(Debug, Args)]
-struct Effort {
-    /// The number of seeds for the last two candidates
+struct SearchArgs {
+    /// A CSV file of round trips in milliseconds: `site,A,B`, then a line for each site. Its sites may hold replicas
+    #[arg(long, env = "CONCUR_TOPOLOGY", value_name = "FILE")]
+    topology: Option<PathBuf>,
+    /// The number of seeds for the last two candidates, as far as the time limit allows
     #[arg(long, env = "CONCUR_LAB_SEEDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10_000), value_name = "N")]
     seeds: u64,
     /// The first seed; the same one gives the same results
@@ -88,28 +98,32 @@ impl Lab {
         if self.example {
             return write(EXAMPLE);
         }
-        let scenario = scenario(self.file.as_deref())?;
+        let scenario = self.search.scenario(self.file.as_deref())?;
         // Before a minute of work, not after it.
         std::fs::create_dir_all(&self.dir).map_err(|error| cannot("create", &self.dir, &error))?;
-        let found = self.effort.search(&scenario)?;
+        let found = self.search.search(&scenario)?;
         let title = self.file.as_deref().and_then(Path::file_stem).map_or("Which consensus fits".into(), |stem| stem.to_string_lossy());
         let page = found.report(&title).map_err(failure)?;
-        let files = [("report.html", page.html()), ("results.csv", found.csv()), ("system.toml", found.system().to_toml())];
+        let result = found.result();
+        let files = [("report.html", page.html()), ("results.csv", found.csv()), ("system.toml", result.system_toml.clone())];
         for (name, text) in files {
             let file = self.dir.join(name);
             std::fs::write(&file, text).map_err(|error| cannot("write", &file, &error))?;
         }
-        self.output.show(&value(&found), |wide| self.text(&found, wide))
+        let mut value = json!(result);
+        // The earlier name of `crossovers`.
+        value["flips"] = json!(result.crossovers);
+        self.output.show(&value, |wide| self.text(&result, wide))
     }
 
-    fn text(&self, found: &Found<'_>, wide: bool) -> String {
-        let headings = ["", "STRATEGY", "REPLICAS", "LEADER", "P50", "P99", "AT WORST"];
+    fn text(&self, result: &SearchResult, wide: bool) -> String {
+        let headings = ["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
         let mut table = Table::new(&[&headings[..], if wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
-        for row in found.rows() {
-            let FoundRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = &row;
+        for row in &result.rows {
+            let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
             let leader = param_leader.clone().unwrap_or_else(|| "-".into());
             let mut cells = vec![rank.to_string(), (*param_strategy).into(), param_replicas.to_string(), leader];
-            cells.extend([row.p50_ms, row.p99_ms, row.after_ms].map(millis));
+            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, row.after_ms].map(millis));
             if wide {
                 cells.extend([param_regions.join(" "), millis(row.predicted_mean_ms), format!("{:.0}", row.far_bytes), seeds.to_string()]);
             }
@@ -117,8 +131,9 @@ impl Lab {
         }
         let dir = self.dir.display();
         format!(
-            "{}\n\n{}\nWrote {dir}/report.html, {dir}/results.csv and {dir}/system.toml.\nRun it: concur serve --config {dir}/system.toml\n",
-            found.verdict().join("\n"),
+            "{}\n\n{}{}\nWrote {dir}/report.html, {dir}/results.csv and {dir}/system.toml.\nRun it: concur serve --config {dir}/system.toml\n",
+            result.verdict.join("\n"),
+            namespaces(result),
             table.text()
         )
     }
@@ -126,11 +141,11 @@ impl Lab {
 
 impl Viz {
     pub(crate) fn run(self) -> Outcome {
-        let scenario = scenario(self.file.as_deref())?;
+        let scenario = self.search.scenario(self.file.as_deref())?;
         let name = self.picture.to_possible_value().map_or(String::new(), |value| value.get_name().to_owned());
         let to = self.to.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.svg")));
-        let found = self.effort.search(&scenario)?;
-        let Some((_, draw)) = PICTURES.iter().find(|(known, _)| *known == name) else {
+        let found = self.search.search(&scenario)?;
+        let Some((_, draw)) = FIGURES.iter().find(|(known, _)| *known == name) else {
             return Err(Failure::new(Exit::Usage, format!("no picture is called {name}")));
         };
         let picture = draw(&found).map_err(failure)?;
@@ -141,21 +156,30 @@ impl Viz {
     }
 }
 
-impl Effort {
-    fn search<'s>(&self, scenario: &'s Scenario) -> Outcome<Found<'s>> {
-        let shown = Shown::default();
+impl SearchArgs {
+    fn scenario(&self, file: Option<&Path>) -> Outcome<Scenario> {
+        let text = file.map_or_else(|| Ok(EXAMPLE.to_owned()), text::read)?;
+        let name = file.map_or("the example".into(), |file| file.display().to_string());
+        let mut scenario = Scenario::from_toml(&text).map_err(|invalid| Failure::new(Exit::Invalid, format!("{name}\n{invalid}")))?;
+        if let Some(file) = &self.topology {
+            concur_lab::add_topology(&mut scenario, &crate::check::topology::read(file, REGIONS_MAX)?);
+        }
+        Ok(scenario)
+    }
+
+    fn search<'s>(&self, scenario: &'s Scenario) -> Outcome<Comparison<'s>> {
+        let line = ProgressLine::default();
         let mut search = Search::new(scenario).map_err(|invalid| failure(invalid.into()))?;
         search = search.seeds(self.seeds).first_seed(self.seed);
         if let Some(threads) = self.threads {
             search = search.threads(threads.into());
         }
         let (first, seen) = search.provisional().map_err(|invalid| failure(invalid.into()))?;
-        let (name, detail) = (first.candidate.name(), first.candidate.detail(search.setting()));
         say(
             Tone::Note,
-            &format!("{name} on {detail} looks best of {seen} candidates, at {} on average. Simulating …", millis(first.now_ms)),
+            &format!("{seen} candidates were ranked by distance; the best has a mean of {}. Simulating …", millis(first.now_ms)),
         );
-        let found = search.on_progress(move |progress| shown.show(progress)).run().map_err(failure);
+        let found = search.on_progress(move |progress| line.show(progress)).run().map_err(failure);
         if std::io::stderr().is_terminal() {
             drop(write!(std::io::stderr().lock(), "\r\x1b[K"));
         }
@@ -164,19 +188,19 @@ impl Effort {
 }
 
 /// How far the search is, on a terminal.
-struct Shown {
+struct ProgressLine {
     began: Instant,
     last: Mutex<Option<Instant>>,
 }
 
-impl Default for Shown {
+impl Default for ProgressLine {
     fn default() -> Self {
         Self { began: Instant::now(), last: Mutex::new(None) }
     }
 }
 
-impl Shown {
-    /// Shows it, but not more often than anybody reads.
+impl ProgressLine {
+    /// Shows the progress, at most ten times a second.
     fn show(&self, Progress { done, of }: Progress) {
         let Ok(mut last) = self.last.lock() else { return };
         if !std::io::stderr().is_terminal() || last.is_some_and(|last| last.elapsed() < Duration::from_millis(100)) {
@@ -188,10 +212,27 @@ impl Shown {
     }
 }
 
-fn scenario(file: Option<&Path>) -> Outcome<Scenario> {
-    let text = file.map_or_else(|| Ok(EXAMPLE.to_owned()), text::read)?;
-    let name = file.map_or("the example".into(), |file| file.display().to_string());
-    Scenario::from_toml(&text).map_err(|invalid| Failure::new(Exit::Invalid, format!("{name}\n{invalid}")))
+/// The table of namespaces, if there are several.
+fn namespaces(result: &SearchResult) -> String {
+    if result.recommendations.len() < 2 {
+        return String::new();
+    }
+    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "API", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
+    for namespace in &result.recommendations {
+        let median = |summary: Option<LatencySummary>| millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
+        let api = if namespace.serves_etcd_api { "etcd, native" } else { "native" };
+        let (name, leader) = (namespace.namespace.clone(), namespace.leader.clone().unwrap_or_else(|| "-".into()));
+        table.row([
+            name,
+            namespace.strategy.into(),
+            namespace.order.into(),
+            api.into(),
+            leader,
+            median(namespace.writes),
+            median(namespace.reads),
+        ]);
+    }
+    table.text() + "\n"
 }
 
 fn failure(error: SearchError) -> Failure {
@@ -204,37 +245,5 @@ fn cannot(what: &str, file: &Path, error: &std::io::Error) -> Failure {
 }
 
 fn millis(ms: f64) -> String {
-    if ms.is_finite() { format!("{ms:.0} ms") } else { "-".into() }
-}
-
-fn value(found: &Found<'_>) -> Value {
-    let row = |row: FoundRow| {
-        json!({
-            "rank": row.rank,
-            "param_strategy": row.param_strategy,
-            "param_replicas": row.param_replicas,
-            "param_regions": row.param_regions,
-            "param_leader": row.param_leader,
-            "param_quorums": row.param_quorums,
-            "param_order": row.param_order,
-            "predicted_mean_ms": row.predicted_mean_ms,
-            "predicted_after_ms": row.predicted_after_ms,
-            "mean_ms": row.mean_ms,
-            "after_ms": row.after_ms,
-            "p50_ms": row.p50_ms,
-            "p99_ms": row.p99_ms,
-            "far_bytes": row.far_bytes,
-            "score": row.score,
-            "error": row.error,
-            "seeds": row.seeds,
-        })
-    };
-    let flip = |flip: &concur_lab::Flip| json!({ "axis": flip.axis.name(), "above": flip.above, "measure": flip.measure.name(), "at": flip.at, "winner": flip.winner });
-    json!({
-        "verdict": found.verdict(),
-        "close": found.close,
-        "candidates": found.seen,
-        "flips": found.flips.iter().map(flip).collect::<Vec<_>>(),
-        "rows": found.rows().into_iter().map(row).collect::<Vec<_>>(),
-    })
+    if ms.is_finite() { concur_viz::Unit::Milliseconds.text(ms) } else { "-".into() }
 }

@@ -1,62 +1,75 @@
-//! What happens as one thing changes, and where another strategy becomes the better one.
+//! Latency as one parameter of the workload changes, and the crossovers at which another strategy becomes better.
 
-use crate::parallel::each;
-use crate::search::{SearchError, Standing, mean};
-use crate::{Conditions, Search, Trial};
-use std::time::Duration;
+use crate::downscale::service_s;
+use crate::race::{Run, Runner, SearchError};
+use crate::setting::Setting;
+use crate::standing::{Standing, mean_of};
+use crate::trial::{Conditions, Trial};
+use serde::Serialize;
 
-/// A turn at a larger share is no news: only what is left at the end of the scale is different.
+/// The parameters that are varied, and the measures whose crossovers are reported.
+pub(crate) const AXES: [(Axis, &[Measure]); 3] =
+    [(Axis::Conflicts, &[Measure::P99, Measure::Mean]), (Axis::Reads, &[Measure::Mean]), (Axis::Load, &[Measure::Mean])];
+/// A crossover at a larger share is not reported: only the end of the scale differs.
 const SHARE_MAX: f64 = 0.95;
-/// How long many clients work before it counts.
-const LOADED_WARM_UP: Duration = Duration::from_millis(800);
-/// How many answers each client gets at each load.
-const ANSWERS_EACH: usize = 4;
-/// How many seeds confirm a flip, on either side of it.
-const CONFIRMED_BY: u64 = 3;
+/// The loads of the load curve, as multiples of the load that saturates one replica or link.
+const SATURATIONS: [f64; 7] = [1.0 / 16.0, 0.25, 0.5, 1.0, 2.0, 4.0, 10.0];
+/// How many seeds confirm a crossover, on either side of it.
+const CONFIRMING_SEEDS: u64 = 3;
 
-/// What changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// About how many runs the curves and crossovers of one strategy take.
+pub(crate) const RUNS_EACH: usize = 45;
+/// A run of a curve stops after fewer answers if it would take more events than this.
+const RUN_EVENTS: f64 = 10_000.0;
+const ANSWERS_MIN: usize = 150;
+/// Strategies beyond the first two are left out of the curves if all together would take more events than this.
+const CURVES_EVENTS_MAX: f64 = 3_000_000.0;
+
+/// A parameter of the workload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Axis {
-    /// The share of operations that meet on one key.
+    /// The conflict rate: the share of operations on one hot key.
     Conflicts,
     /// The share of reads.
     Reads,
-    /// How many times the clients, or the rate.
+    /// A multiple of the scenario's clients, or of its rate.
     Load,
 }
 
-/// What is compared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A statistic of latency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Measure {
-    /// The mean latency.
+    /// The mean.
     Mean,
-    /// The latency that 99 of 100 operations keep.
+    /// The 99th percentile.
     P99,
 }
 
-/// How several candidates do as one thing changes.
+/// The runs of several candidates as one parameter changes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Curve {
-    /// What changes.
+    /// The parameter.
     pub axis: Axis,
     /// Its values, rising.
     pub values: Vec<f64>,
-    /// For each candidate, its place among the standings and its runs at each value.
+    /// For each candidate, its index among the standings and its runs at each value.
     pub lines: Vec<(usize, Vec<Vec<Trial>>)>,
 }
 
-/// Beyond here another strategy is better.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Flip {
-    /// What changes.
+/// A value beyond which another strategy is better than the recommended one.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Crossover {
+    /// The parameter.
     pub axis: Axis,
-    /// Whether that is so above this value, or below it.
+    /// Whether the other strategy is better above the value, or below it.
     pub above: bool,
-    /// By which measure.
+    /// The measure by which it is better.
     pub measure: Measure,
-    /// Where.
+    /// The value.
     pub at: f64,
-    /// Its place among the standings.
+    /// The other candidate's index among the standings.
     pub place: usize,
     /// Its strategy.
     pub winner: &'static str,
@@ -72,41 +85,37 @@ impl Axis {
         }
     }
 
-    pub(crate) fn values(self) -> &'static [f64] {
+    fn values(self, setting: &Setting<'_>, best: &Standing) -> Vec<f64> {
         match self {
-            Self::Conflicts => &[0.0, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8],
-            Self::Reads => &[0.0, 0.1, 0.25, 0.5, 0.75, 0.9, 1.0],
-            Self::Load => &[0.5, 2.0, 8.0, 32.0, 128.0, 256.0],
-        }
-    }
-
-    /// How many seeds each point of its curve has.
-    pub(crate) fn seeds(self) -> usize {
-        match self {
-            Self::Conflicts | Self::Reads => 2,
-            // There are many answers to each.
-            Self::Load => 1,
-        }
-    }
-
-    /// What the scenario says.
-    fn today(self, plain: &Conditions) -> f64 {
-        match self {
-            Self::Conflicts => plain.conflicts,
-            Self::Reads => plain.reads,
-            Self::Load => plain.load,
-        }
-    }
-
-    fn conditions(self, plain: &Conditions, value: f64, clients: usize) -> Conditions {
-        match self {
-            Self::Conflicts => Conditions { conflicts: value, ..plain.clone() },
-            Self::Reads => Conditions { reads: value, ..plain.clone() },
-            // So many for each client: with a fixed number in all, those of a large load would be the first and quickest ones.
+            Self::Conflicts => vec![0.0, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8],
+            Self::Reads => vec![0.0, 0.1, 0.25, 0.5, 0.75, 0.9, 1.0],
             Self::Load => {
-                let answers_max = plain.answers_max.max((clients as f64 * value) as usize * ANSWERS_EACH);
-                Conditions { load: value, answers_max, warm_up: plain.warm_up.min(LOADED_WARM_UP), ..plain.clone() }
+                let workload = &setting.workload;
+                let rate = workload.rate.unwrap_or(workload.clients as f64 * 1e3 / best.ranked.now_ms.max(1.0));
+                let saturating = 1.0 / (rate * service_s(setting, &best.ranked.candidate, workload.reads));
+                let is_useful =
+                    |load: &f64| !(0.8..1.25).contains(load) && (workload.rate.is_some() || load * workload.clients as f64 >= 1.0);
+                let mut loads: Vec<f64> = SATURATIONS.iter().map(|multiple| multiple * saturating).filter(is_useful).chain([1.0]).collect();
+                loads.sort_by(f64::total_cmp);
+                loads
             }
+        }
+    }
+
+    /// The scenario's own value.
+    fn current(self, conditions: &Conditions) -> f64 {
+        match self {
+            Self::Conflicts => conditions.conflicts,
+            Self::Reads => conditions.reads,
+            Self::Load => conditions.load,
+        }
+    }
+
+    fn conditions(self, setting: &Setting<'_>, value: f64) -> Conditions {
+        match self {
+            Self::Conflicts => Conditions { conflicts: value.min(1.0), ..Conditions::of(setting) },
+            Self::Reads => Conditions { reads: value.min(1.0), ..Conditions::of(setting) },
+            Self::Load => Conditions { load: value, ..Conditions::of(setting) },
         }
     }
 }
@@ -120,85 +129,105 @@ impl Measure {
         }
     }
 
-    /// Its value over several runs.
+    /// Its mean over several runs.
     pub fn of(self, trials: &[Trial]) -> f64 {
-        let one = |trial: &Trial| match self {
+        mean_of(trials, |trial| match self {
             Self::Mean => trial.mean_ms,
             Self::P99 => trial.quantile_ms(0.99),
-        };
-        mean(&trials.iter().map(one).collect::<Vec<_>>())
+        })
     }
 }
 
 impl Curve {
-    /// Runs these candidates at each value.
-    pub(crate) fn draw(search: &Search<'_>, standings: &[Standing], places: &[usize], axis: Axis) -> Result<Self, SearchError> {
-        let (plain, values) = (Conditions::of(&search.setting), axis.values().to_vec());
-        let clients = search.setting.scenario.workload.clients;
-        let count = axis.seeds();
-        let seeds = (0..count as u64).map(|seed| search.seed + seed);
-        let at = |place: usize| values.iter().flat_map(move |value| (0..count).map(move |_| (place, *value)));
-        let asked: Vec<_> = places.iter().flat_map(|&place| at(place)).zip(seeds.cycle()).collect();
-        let run = |((place, value), seed): &((usize, f64), u64)| {
-            search.trial(&standings[*place].ranked.candidate, &axis.conditions(&plain, *value, clients), *seed)
-        };
-        let trials: Vec<Trial> = each(search.threads, &asked, run).into_iter().collect::<Result<_, _>>()?;
-        let of_value: Vec<Vec<Trial>> = trials.chunks(count).map(<[Trial]>::to_vec).collect();
-        let lines = places.iter().copied().zip(of_value.chunks(values.len()).map(<[Vec<Trial>]>::to_vec)).collect();
+    /// Simulates the `contenders` among the standings at each value of a parameter.
+    pub(crate) fn measure(
+        runner: &Runner<'_>,
+        setting: &Setting<'_>,
+        standings: &[Standing],
+        contenders: &[usize],
+        axis: Axis,
+    ) -> Result<Self, SearchError> {
+        let values = axis.values(setting, &standings[0]);
+        // Only the p99 needs a second seed.
+        let seeds = if axis == Axis::Conflicts { 0..2 } else { 0..1 };
+        let points = simulate(runner, setting, standings, contenders, (axis, &values), seeds)?;
+        let lines = contenders.iter().copied().zip(points.chunks(values.len()).map(<[Vec<Trial>]>::to_vec)).collect();
         Ok(Self { axis, values, lines })
     }
 
-    /// The value nearest to today's beyond which another candidate is better than the recommended one, if the runs at half of it and at twice
-    /// agree.
-    pub(crate) fn flip(&self, search: &Search<'_>, standings: &[Standing], measure: Measure) -> Result<Option<Flip>, SearchError> {
-        let Some((own, first)) = self.lines.first() else { return Ok(None) };
-        let own_ms: Vec<f64> = first.iter().map(|trials| measure.of(trials)).collect();
-        let today = self.axis.today(&Conditions::of(&search.setting));
-        let here = self.values.partition_point(|value| *value <= today).saturating_sub(1);
-        let mut flips = Vec::new();
-        for (place, line) in &self.lines[1..] {
-            // How much better the recommended one is.
-            let apart: Vec<f64> = line.iter().zip(&own_ms).map(|(trials, own)| measure.of(trials) - own).collect();
-            let crossing = |at: usize| {
-                let way = apart[at - 1] / (apart[at - 1] - apart[at]);
-                self.values[at - 1] + (self.values[at] - self.values[at - 1]) * way
-            };
-            let above = (here + 1..apart.len()).find(|&at| apart[at - 1] > 0.0 && apart[at..].iter().all(|apart| *apart < 0.0));
-            let below = (1..=here).rev().find(|&at| apart[at] > 0.0 && apart[..at].iter().all(|apart| *apart < 0.0));
-            flips.extend(above.map(|at| (crossing(at), true, *place)).filter(|(at, ..)| *at > today));
-            flips.extend(below.map(|at| (crossing(at), false, *place)).filter(|(at, ..)| *at < today));
+    /// The crossover nearest to the scenario's value that runs at half and at twice its value confirm.
+    pub(crate) fn crossover(
+        &self,
+        runner: &Runner<'_>,
+        setting: &Setting<'_>,
+        standings: &[Standing],
+        measure: Measure,
+    ) -> Result<Option<Crossover>, SearchError> {
+        let Some(((own, own_line), others)) = self.lines.split_first() else { return Ok(None) };
+        let current = self.axis.current(&Conditions::of(setting));
+        let here = self.values.partition_point(|value| *value <= current).saturating_sub(1);
+        let mut crossings = Vec::new();
+        for (place, line) in others {
+            // Positive where the recommended candidate is better.
+            let lead: Vec<f64> = line.iter().zip(own_line).map(|(other, own)| measure.of(other) - measure.of(own)).collect();
+            let interpolate =
+                |at: usize| self.values[at - 1] + (self.values[at] - self.values[at - 1]) * lead[at - 1] / (lead[at - 1] - lead[at]);
+            let above = (here + 1..lead.len()).find(|&at| lead[at - 1] > 0.0 && lead[at..].iter().all(|lead| *lead < 0.0));
+            let below = (1..=here).rev().find(|&at| lead[at] > 0.0 && lead[..at].iter().all(|lead| *lead < 0.0));
+            crossings.extend(above.map(|at| (interpolate(at), true, *place)).filter(|(at, ..)| *at > current));
+            crossings.extend(below.map(|at| (interpolate(at), false, *place)).filter(|(at, ..)| *at < current));
         }
-        flips.sort_by(|a, b| (a.0 - today).abs().total_cmp(&(b.0 - today).abs()));
-        for (at, above, place) in flips.into_iter().filter(|(at, ..)| self.axis == Axis::Load || *at < SHARE_MAX) {
-            let (less, more) = self.winners(search, standings, measure, [*own, place], at)?;
-            if (less, more) == if above { (*own, place) } else { (place, *own) } {
-                let winner = standings[place].ranked.candidate.name();
-                return Ok(Some(Flip { axis: self.axis, above, measure, at, place, winner }));
+        crossings.sort_by(|a, b| (a.0 - current).abs().total_cmp(&(b.0 - current).abs()));
+        for (at, above, place) in crossings.into_iter().filter(|(at, ..)| self.axis == Axis::Load || *at < SHARE_MAX) {
+            let points =
+                simulate(runner, setting, standings, &[*own, place], (self.axis, &[at / 2.0, at * 2.0]), 100..100 + CONFIRMING_SEEDS)?;
+            let other_wins = |side: usize| measure.of(&points[2 + side]) < measure.of(&points[side]);
+            if other_wins(0) != above && other_wins(1) == above {
+                return Ok(Some(Crossover {
+                    axis: self.axis,
+                    above,
+                    measure,
+                    at,
+                    place,
+                    winner: standings[place].ranked.candidate.name(),
+                }));
             }
         }
         Ok(None)
     }
+}
 
-    /// Which of two candidates is better at half the value, and at twice.
-    fn winners(
-        &self,
-        search: &Search<'_>,
-        standings: &[Standing],
-        measure: Measure,
-        two: [usize; 2],
-        at: f64,
-    ) -> Result<(usize, usize), SearchError> {
-        let plain = Conditions::of(&search.setting);
-        let clients = search.setting.scenario.workload.clients;
-        let sides = [at / 2.0, if self.axis == Axis::Load { at * 2.0 } else { (at * 2.0).min(1.0) }];
-        let pairs = sides.iter().flat_map(|side| two.map(|place| (place, *side)));
-        let asked: Vec<_> = pairs.flat_map(|pair| (0..CONFIRMED_BY).map(move |seed| (pair, search.seed + 100 + seed))).collect();
-        let run = |((place, value), seed): &((usize, f64), u64)| {
-            search.trial(&standings[*place].ranked.candidate, &self.axis.conditions(&plain, *value, clients), *seed)
-        };
-        let trials: Vec<Trial> = each(search.threads, &asked, run).into_iter().collect::<Result<_, _>>()?;
-        let measured: Vec<f64> = trials.chunks(CONFIRMED_BY as usize).map(|trials| measure.of(trials)).collect();
-        let better = |side: &[f64]| two[usize::from(side[1] < side[0])];
-        Ok((better(&measured[..2]), better(&measured[2..])))
+/// The first of the `contenders`, as many as the curves have time for.
+pub(crate) fn affordable(standings: &[Standing], mut contenders: Vec<usize>) -> Vec<usize> {
+    let mut total = 0.0;
+    let is_within_budget = |contender: &&usize| {
+        let events = mean_of(&standings[**contender].now, |trial| trial.events as f64);
+        // The warm-up and the slowest region keep a run from getting much shorter.
+        total += RUNS_EACH as f64 * events.min(RUN_EVENTS).max(events / 2.5);
+        total <= CURVES_EVENTS_MAX
+    };
+    let count = contenders.iter().take_while(is_within_budget).count();
+    contenders.truncate(count.max(2));
+    contenders
+}
+
+/// The runs of each contender at each value, in that order.
+fn simulate(
+    runner: &Runner<'_>,
+    setting: &Setting<'_>,
+    standings: &[Standing],
+    contenders: &[usize],
+    (axis, values): (Axis, &[f64]),
+    seeds: std::ops::Range<u64>,
+) -> Result<Vec<Vec<Trial>>, SearchError> {
+    let mut runs: Vec<Run<'_>> = Vec::new();
+    for &contender in contenders {
+        let share = (RUN_EVENTS / mean_of(&standings[contender].now, |trial| trial.events as f64)).min(1.0);
+        for &value in values {
+            let full = axis.conditions(setting, value);
+            let conditions = Conditions { answers_max: ((full.answers_max as f64 * share) as usize).max(ANSWERS_MIN), ..full };
+            runs.extend(seeds.clone().map(|seed| (&standings[contender].ranked.candidate, conditions.clone(), seed)));
+        }
     }
+    Ok(runner.run(setting, &runs)?.chunks(seeds.count()).map(<[Trial]>::to_vec).collect())
 }

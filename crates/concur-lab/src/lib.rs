@@ -1,53 +1,68 @@
-//! Finds the consensus protocol, placement, quorums and leader that serve a workload best, and says when the answer changes.
+//! Finds the consensus protocol, placement, quorums and leader that serve a workload best, and the crossovers at which the answer changes.
 //!
 //! ```no_run
 //! use concur::Scenario;
 //! use concur_lab::Search;
 //!
 //! let scenario = Scenario::from_toml("[clients]\nvirginia = 3\nireland = 2\ntokyo = 1\n")?;
-//! let found = Search::new(&scenario)?.replicas([3, 5]).run()?;
-//! println!("{}", found.verdict().join("\n"));
-//! std::fs::write("system.toml", found.system().to_toml())?;
+//! let result = Search::new(&scenario)?.replicas([3, 5]).run()?.result();
+//! println!("{}", result.verdict.join("\n"));
+//! std::fs::write("system.toml", &result.system_toml)?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! A search has three steps:
+//! A [`Search`] returns a [`Comparison`] with every run and the pictures; its [`SearchResult`] is owned and implements `Serialize`.
 //!
-//! 1. **Closed forms over everything** ([`ranked`]): every placement, strategy, quorum and leader, by what operations wait for where only distance takes
-//!    time. Half a million candidates take less than a second.
-//! 2. **Racing** ([`Search::run`]): the best of unlike strategies run in the simulator, which drives the real replicas, under the scenario's workload
-//!    and under the feared loss. The better half runs on with more seeds.
-//! 3. **Curves** ([`Curve`]): the best strategies again while one thing changes. Where another becomes better, the runs at half that value and at
-//!    twice must agree, or it is not told.
+//! 1. **Closed forms** ([`ranked`]) evaluate every placement, strategy, quorum and leader as if only distance took time.
+//! 2. **The simulator** runs the real protocols for the best candidates of each kind: healthy, and under their worst configured fault.
+//!    The better half continues with more seeds. Each other namespace then gets a strategy and voters among the chosen members.
+//! 3. **Curves** ([`Curve`]) vary one parameter. A [`Crossover`] is reported only if runs at half and at twice its value confirm it.
 //!
-//! Candidates are ranked by one number, [`score()`]. Within a standard error the plainest is recommended: fewer replicas, the strategy's own quorums,
-//! a leader. The same seed gives the same results on any machine.
+//! Candidates are ranked by their [`score()`]. Within a standard error, the least complex is recommended: fewer replicas, the strategy's
+//! own quorums, a leader. The same seed gives the same results.
 //!
-//! What is not here: drawing ([`concur_viz`]), and running what was chosen ([`concur`]).
+//! Not here: drawing ([`concur_viz`]), the catalog of regions and running the chosen system ([`concur`]).
 
 mod candidate;
+mod closed_forms;
+mod comparison;
 mod curve;
-mod found;
-mod harm;
+mod deployment;
+mod distribution;
+mod downscale;
+mod fault;
+mod namespaces;
 mod parallel;
 mod placements;
 mod places;
+mod race;
 mod report;
+mod result;
 mod search;
 mod setting;
+mod standing;
+mod text;
 mod trial;
+mod verdict;
 
 pub use candidate::Candidate;
-pub use curve::{Axis, Curve, Flip, Measure};
-pub use found::{Found, FoundRow};
-pub use harm::Harm;
+pub use comparison::Comparison;
+pub use curve::{Axis, Crossover, Curve, Measure};
+pub use distribution::Sample;
+pub use fault::Fault;
 pub use parallel::Progress;
 pub use placements::{Ranked, ranked};
-pub use places::Places;
-pub use report::PICTURES;
-pub use search::{Search, SearchError, Standing};
+pub use places::{Places, REGIONS_MAX, add_topology};
+pub use race::SearchError;
+pub use report::{FIGURES, PICTURES};
+pub use result::{LatencySummary, Recommendation, RegionLatency, ResultRow, SearchResult};
+pub use search::Search;
 pub use setting::{Setting, score};
+pub use standing::Standing;
 pub use trial::{Conditions, Trial, load, trial};
 
-/// A scenario to begin with: five regions, a shop's workload, and the fear of losing its largest region.
+#[doc(hidden)]
+pub use {comparison::Comparison as Found, curve::Crossover as Flip, fault::Fault as Harm, result::ResultRow as FoundRow};
+
+/// A scenario to begin with: five regions, and the loss of the largest.
 pub const EXAMPLE: &str = include_str!("example.toml");

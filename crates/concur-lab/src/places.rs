@@ -1,140 +1,155 @@
-//! Regions and the round trips between them: those of the file, and measured ones of the large clouds.
+//! The regions of a scenario, each once whatever its spellings, and the round trips between them.
 
-use concur::{Fear, Finding, Invalid, Scenario, Severity};
+use crate::text::{finding, list, ms, over_limit};
+use concur::regions::{self, identity};
+use concur::{Finding, Invalid, Link, RoundTripSource, RoundTrips, Scenario};
 use concur_sim::latency::Topology;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Measured round trips by the names that the clouds give their regions.
-const MEASURED: [&str; 2] = [include_str!("../topologies/aws-2020-19.csv"), include_str!("../topologies/gcp-2020-20.csv")];
-
-/// What people call regions of AWS.
-const ALSO_CALLED: [(&str, &str); 19] = [
-    ("cape-town", "af-south-1"),
-    ("hong-kong", "ap-east-1"),
-    ("tokyo", "ap-northeast-1"),
-    ("mumbai", "ap-south-1"),
-    ("singapore", "ap-southeast-1"),
-    ("sydney", "ap-southeast-2"),
-    ("montreal", "ca-central-1"),
-    ("frankfurt", "eu-central-1"),
-    ("stockholm", "eu-north-1"),
-    ("milan", "eu-south-1"),
-    ("ireland", "eu-west-1"),
-    ("london", "eu-west-2"),
-    ("paris", "eu-west-3"),
-    ("bahrain", "me-south-1"),
-    ("sao-paulo", "sa-east-1"),
-    ("virginia", "us-east-1"),
-    ("ohio", "us-east-2"),
-    ("california", "us-west-1"),
-    ("oregon", "us-west-2"),
-];
-
-/// Between two machines of one region, unless the file says otherwise: it has several buildings.
+/// The most regions of a scenario.
+pub const REGIONS_MAX: usize = 40;
+/// The round trip between two zones of one region, unless a link gives it.
 const WITHIN: Duration = Duration::from_micros(500);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
+/// The most unknown round trips that one error lists.
+const UNKNOWN_LISTED_MAX: usize = 10;
 
 /// Regions, and the round trips between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Places {
-    /// Their names.
+    /// Their names, as the scenario spells them first. Those with most clients come first; the order does not depend on the names.
     pub names: Vec<String>,
     /// The round trips, in the order of the names.
     pub round_trips: Vec<Vec<Duration>>,
 }
 
 impl Places {
-    /// Every region that a scenario names. Fails with each pair of them whose distance nobody knows.
+    /// Collects every region that a scenario names.
+    ///
+    /// # Errors
+    /// C081 for a pair of regions whose round trip is unknown, C083 for more than [`REGIONS_MAX`] regions.
     pub fn of(scenario: &Scenario) -> Result<Self, Invalid> {
-        let mut names = BTreeSet::new();
-        names.extend(scenario.clients.iter().map(|(region, _)| region.clone()));
-        names.extend(scenario.candidates.regions.iter().cloned());
-        names.extend(scenario.system.regions.keys().cloned());
-        names.extend(scenario.system.members.iter().map(|member| member.region.clone()).filter(|region| !region.is_empty()));
-        for fear in &scenario.fears {
-            match fear {
-                Fear::Lose(regions) => names.extend(regions.iter().cloned()),
-                Fear::Slow(region) | Fear::SlowDisk(region) => names.extend([region.clone()]),
-                Fear::Cut(a, b) => names.extend([a.clone(), b.clone()]),
-            }
-        }
-        let names: Vec<String> = names.into_iter().collect();
-        let tables: Vec<Topology> = MEASURED.iter().filter_map(|table| Topology::parse(table).ok()).collect();
-        let mut findings = Vec::new();
+        let names = names(scenario)?;
+        let (known, mut findings) = (RoundTrips::new(&scenario.system.links), Vec::new());
         let mut between = |a: &String, b: &String| {
-            let known = given(scenario, a, b).or_else(|| if a == b { Some(WITHIN) } else { measured(&tables, a, b) });
-            known.unwrap_or_else(|| {
-                if a < b {
+            known.between(a, b).map(|round_trip| round_trip.time).unwrap_or_else(|| {
+                if a < b && findings.len() < UNKNOWN_LISTED_MAX {
                     findings.push(unknown(a, b));
                 }
-                Duration::ZERO
+                WITHIN
             })
         };
-        let round_trips = names.iter().map(|a| names.iter().map(|b| between(a, b)).collect()).collect();
-        if findings.is_empty() { Ok(Self { names, round_trips }) } else { Err(Invalid { findings }) }
+        let round_trips: Vec<Vec<Duration>> = names.iter().map(|a| names.iter().map(|b| between(a, b)).collect()).collect();
+        if !findings.is_empty() {
+            return Err(Invalid { findings });
+        }
+        if let Some(longest) = round_trips.iter().flatten().max().filter(|longest| **longest > ROUND_TRIP_MAX) {
+            let what = format!("a round trip takes {longest:?}, and the limit is {ROUND_TRIP_MAX:?}");
+            return Err(over_limit("link", what, "check the unit of each `round_trip`"));
+        }
+        Ok(Self { names, round_trips }.sorted(scenario))
     }
 
-    /// The number of a region.
+    /// The number of a region, under any spelling.
     pub fn find(&self, name: &str) -> Option<usize> {
-        self.names.iter().position(|known| known == name)
+        let wanted = identity(name);
+        self.names.iter().position(|known| identity(known) == wanted)
+    }
+
+    /// The weight of each place among these clients.
+    pub(crate) fn weights(&self, clients: &[(String, f64)]) -> Vec<f64> {
+        let mut weights = vec![0.0; self.names.len()];
+        for (place, weight) in clients.iter().filter_map(|(name, weight)| Some((self.find(name)?, weight))) {
+            weights[place] += weight;
+        }
+        weights
+    }
+
+    /// The names of some places, joined by a conjunction.
+    pub(crate) fn list(&self, places: &[usize], conjunction: &str) -> String {
+        list(places.iter().map(|place| &self.names[*place]), conjunction)
+    }
+
+    /// The source of the round trip between each two different places.
+    pub(crate) fn sources(&self, links: &[Link]) -> Vec<(usize, usize, RoundTripSource)> {
+        let (known, places) = (RoundTrips::new(links), 0..self.names.len());
+        let pairs = places.clone().flat_map(|a| places.clone().filter(move |b| *b != a).map(move |b| (a, b)));
+        pairs.filter_map(|(a, b)| Some((a, b, known.between(&self.names[a], &self.names[b])?.source))).collect()
+    }
+
+    /// Orders the places by their role in the scenario. Ties between candidates and the simulator's random draws follow this order, so
+    /// renaming a region changes no result.
+    fn sorted(self, scenario: &Scenario) -> Self {
+        let clients = std::iter::once(&scenario.clients).chain(scenario.namespaces.iter().map(|namespace| &namespace.clients));
+        let weights: Vec<Vec<f64>> = clients.map(|clients| self.weights(clients)).collect();
+        let key = |place: usize| {
+            let is_named = |names: Vec<&String>| -f64::from(names.iter().any(|name| self.find(name) == Some(place)));
+            let row = &self.round_trips[place];
+            let mut neighbours: Vec<[f64; 2]> = row.iter().zip(&weights[0]).map(|(time, weight)| [ms(*time), *weight]).collect();
+            neighbours.sort_by(|a, b| compare(a, b));
+            let mut key: Vec<f64> = weights.iter().map(|weights| -weights[place]).collect();
+            key.push(is_named(scenario.candidates.regions.iter().collect()));
+            key.extend(neighbours.into_iter().flatten());
+            key.extend(scenario.fears.iter().map(|failure| is_named(failure.regions())));
+            key
+        };
+        let mut order: Vec<(Vec<f64>, usize)> = (0..self.names.len()).map(|place| (key(place), place)).collect();
+        order.sort_by(|a, b| compare(&a.0, &b.0).then_with(|| identity(&self.names[a.1]).cmp(identity(&self.names[b.1]))));
+        Self {
+            names: order.iter().map(|(_, place)| self.names[*place].clone()).collect(),
+            round_trips: order.iter().map(|(_, a)| order.iter().map(|(_, b)| self.round_trips[*a][*b]).collect()).collect(),
+        }
     }
 }
 
-/// What the file says.
-fn given(scenario: &Scenario, a: &str, b: &str) -> Option<Duration> {
-    let is_it = |link: &&concur::Link| (link.between.0 == a && link.between.1 == b) || (link.between.0 == b && link.between.1 == a);
-    scenario.system.links.iter().find(is_it).map(|link| link.round_trip)
+/// Adds a table of round trips to a scenario, in place of its links between the same regions. The table's sites become regions of the
+/// scenario. Where the two directions differ, their mean counts.
+pub fn add_topology(scenario: &mut Scenario, topology: &Topology) {
+    let spelling = |site: &String| {
+        let is_same = |name: &&String| identity(name) == identity(site) || name.to_lowercase() == site.to_lowercase();
+        scenario.region_names().find(is_same).unwrap_or(site).clone()
+    };
+    let names: Vec<String> = topology.sites.iter().map(spelling).collect();
+    let mut links = Vec::new();
+    for (a, from) in names.iter().enumerate() {
+        scenario.system.regions.entry(from.clone()).or_default();
+        for (b, to) in names.iter().enumerate().skip(a).filter(|(b, _)| *b != a || !topology.rtt[a][a].is_zero()) {
+            links.push(Link { between: (from.clone(), to.clone()), round_trip: (topology.rtt[a][b] + topology.rtt[b][a]) / 2 });
+        }
+    }
+    let table = RoundTrips::new(&links);
+    let is_in_table =
+        |link: &Link| table.between(&link.between.0, &link.between.1).is_some_and(|known| known.source == RoundTripSource::Given);
+    scenario.system.links.retain(|link| !is_in_table(link));
+    scenario.system.links.extend(links);
 }
 
-/// What was measured, if one table has both.
-fn measured(tables: &[Topology], a: &str, b: &str) -> Option<Duration> {
-    let plain = |name: &str| {
-        let name = name.to_lowercase().replace([' ', '_'], "-");
-        ALSO_CALLED.iter().find(|(other, _)| *other == name).map_or(name, |(_, region)| (*region).into())
-    };
-    let (a, b) = (plain(a), plain(b));
-    tables.iter().find_map(|table| {
-        let at = |name: &String| table.sites.iter().position(|site| site == name);
-        Some(table.rtt[at(&a)?][at(&b)?])
-    })
+fn compare(a: &[f64], b: &[f64]) -> std::cmp::Ordering {
+    a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal)
+}
+
+fn names(scenario: &Scenario) -> Result<Vec<String>, Invalid> {
+    let mut identities = BTreeSet::new();
+    let names: Vec<String> = scenario.region_names().filter(|name| identities.insert(identity(name))).cloned().collect();
+    if names.len() > REGIONS_MAX {
+        let what = format!("the scenario names {} regions, and the limit is {REGIONS_MAX}", names.len());
+        return Err(over_limit("clients", what, "count the clients of small regions towards their neighbours"));
+    }
+    if let Some(name) = names.iter().find(|name| name.trim().is_empty() || name.contains(char::is_control)) {
+        let (what, why) = (format!("{name:?} is not a valid name of a region"), "names appear in terminals, tables and comments");
+        return Err(Invalid { findings: vec![finding("C017", "clients", what, why, "use a name of printable characters".into())] });
+    }
+    Ok(names)
 }
 
 fn unknown(a: &str, b: &str) -> Finding {
-    Finding {
-        code: "C081",
-        severity: Severity::Error,
-        field: "link".into(),
-        place: None,
-        what: format!("the round trip between `{a}` and `{b}` is not known"),
-        why: "distance decides which protocol and which placement is best".into(),
-        fix: format!(
-            "write `[[link]]` with `between = [\"{a}\", \"{b}\"]` and `round_trip = \"80 ms\"`, or use names such as `us-east-1` or `virginia`"
-        ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn places(text: &str) -> Result<Places, Invalid> {
-        Places::of(&Scenario::from_toml(text).expect("it is sound"))
-    }
-
-    #[test]
-    fn regions_are_known_by_the_names_that_people_use() {
-        let places = places("[clients]\nvirginia = 1\neu-west-1 = 1\n\"Sao Paulo\" = 1\n").expect("all are known");
-        let between = |a, b| places.round_trips[places.find(a).unwrap()][places.find(b).unwrap()].as_millis();
-        assert_eq!((between("virginia", "eu-west-1"), between("eu-west-1", "Sao Paulo"), between("virginia", "virginia")), (70, 183, 0));
-    }
-
-    #[test]
-    fn places_without_distances_are_named_in_pairs() {
-        let text = "[clients]\nhere = 1\nthere = 1\nus-east1 = 1\n";
-        let missing = places(text).expect_err("nobody knows them").findings;
-        assert_eq!(missing.len(), 3, "{missing:?}");
-        let links = "[regions.here]\n[regions.there]\n[[link]]\nbetween = [\"here\", \"there\"]\nround_trip = \"8 ms\"\n";
-        let known = places(&format!("[clients]\nhere = 1\nthere = 1\n{links}")).expect("the file says it");
-        assert_eq!(known.round_trips[0][1], Duration::from_millis(8));
-    }
+    let guess = [a, b].into_iter().filter(|name| regions::find(name).is_none()).find_map(regions::suggest);
+    let guess = guess.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
+    let fix = format!(
+        "write `[[link]]` with `between = [{a:?}, {b:?}]` and `round_trip = \"80 ms\"`, pass a table with `--topology`, or use a cloud's \
+         region such as `us-east-1`"
+    );
+    let why = "distance decides which protocol and which placement is best";
+    finding("C081", "link", format!("the round trip between `{a}` and `{b}` is not known{guess}"), why, fix)
 }

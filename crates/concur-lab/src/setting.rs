@@ -1,345 +1,228 @@
-//! A scenario made ready for calculating: shares of clients by place, what may be chosen, what is feared; and the closed forms.
-//!
-//! The closed forms say how long operations take where nothing but distance takes time, from the strategy's [`Delay`] and the round trips. A
-//! client asks the nearest replica. They cost a microsecond, so every placement can be looked at.
+//! The search space of one namespace: its clients by place, its workload, the allowed choices, and the constraints.
 
-use crate::{Candidate, Harm, Places};
-use concur::{DecisionMaking, Fear, Finding, Goals, Invalid, Level, Order, Scenario, Severity};
-use concur_core::{Delay, Ordering, Phase};
+use crate::candidate::Candidate;
+use crate::fault::Fault;
+use crate::places::Places;
+use crate::text::{counted, infeasible, list, ms, over_limit};
+use concur::{DecisionMaking, FailureScenario, Goals, Invalid, Order, Scenario, Timeouts, Workload};
+use concur_core::Ordering;
 use std::time::Duration;
 
-/// Numbers of replicas that are tried if the file names none.
+/// The numbers of replicas that are tried if the file names none.
 const REPLICAS: [usize; 2] = [3, 5];
+/// The most members of a system.
+pub(crate) const MEMBERS_MAX: usize = 9;
+const FAILURES_MAX: usize = 8;
+const NAMESPACES_MAX: usize = 12;
+pub(crate) const DEFAULT_NAMESPACE: &str = "default";
+/// The weight of the healthy latency in a [`score`].
+const HEALTHY_WEIGHT: f64 = 0.75;
 
-/// A scenario made ready for calculating.
+/// The search space of one namespace. [`Setting::new`] gives that of the default one.
 #[derive(Debug, Clone)]
 pub struct Setting<'s> {
-    /// What was asked for.
+    /// The scenario.
     pub scenario: &'s Scenario,
-    /// Where everything is.
+    /// All its regions.
     pub places: Places,
-    /// The place of clients, and their share of all.
+    /// The places with clients, and their share of all.
     pub clients: Vec<(usize, f64)>,
-    /// Where replicas may be.
+    /// The places that may hold replicas.
     pub regions: Vec<usize>,
-    /// How many replicas.
+    /// The allowed numbers of replicas.
     pub counts: Vec<usize>,
-    /// Which strategies.
+    /// The allowed strategies.
     pub strategies: Vec<DecisionMaking>,
-    /// The feared losses: regions that fail together.
+    /// The losses to survive: regions that fail together.
     pub losses: Vec<Vec<usize>>,
-    /// What else is feared. Distances stay as they are, so only runs show what it does.
-    pub harms: Vec<Harm>,
-    /// What every candidate must keep.
-    asks: Goals,
+    /// The other faults. They change no distance, so only the simulator shows their effect.
+    pub harms: Vec<Fault>,
+    pub(crate) namespace: String,
+    /// The jurisdiction of all `regions`, or empty.
+    pub(crate) jurisdiction: String,
+    pub(crate) workload: Workload,
+    pub(crate) goals: Goals,
+    /// The order, unless the strategy decides it.
+    pub(crate) order: Option<Order>,
+    /// By place, how many replicas other namespaces need there.
+    pub(crate) required: Vec<usize>,
+    /// By place, how many members there are, once the default namespace has decided that.
+    pub(crate) members: Option<Vec<usize>>,
+    /// The preferred regions of leaders that earlier namespaces have decided.
+    pub(crate) lead: Vec<usize>,
+    /// The bits a second between places; 0 is unlimited.
+    pub(crate) bandwidths: Vec<Vec<u64>>,
     /// The round trips in ms.
-    ms: Vec<Vec<f64>>,
+    pub(crate) ms: Vec<Vec<f64>>,
 }
 
-/// How much the latency of every day counts against that after the worst feared loss.
-const NOW_WEIGHT: f64 = 0.75;
-
-/// One number to rank by: three quarters the latency of every day, one quarter that after the worst feared loss. The first alone would put
-/// a voter that is never waited for into the farthest region.
+/// The number by which candidates are ranked: three quarters of the healthy mean latency and one quarter of that under the worst fault.
+/// The healthy latency alone would put a spare voter into the farthest region.
 pub fn score(now_ms: f64, after_ms: f64) -> f64 {
-    now_ms * NOW_WEIGHT + after_ms * (1.0 - NOW_WEIGHT)
+    now_ms * HEALTHY_WEIGHT + after_ms * (1.0 - HEALTHY_WEIGHT)
 }
 
 impl<'s> Setting<'s> {
-    /// Makes a scenario ready.
+    /// Resolves the names of a scenario and fills in its defaults.
+    ///
+    /// # Errors
+    /// If a round trip is unknown, the scenario contradicts itself, or it exceeds a limit.
     pub fn new(scenario: &'s Scenario) -> Result<Self, Invalid> {
+        check_limits(scenario)?;
         let places = Places::of(scenario)?;
-        let at = |name: &String| places.find(name).expect("places has every name of the scenario");
-        let mut clients: Vec<(usize, f64)> = scenario.clients.iter().map(|(name, share)| (at(name), *share)).collect();
-        clients.retain(|(_, share)| *share > 0.0);
-        if clients.is_empty() {
-            clients = (0..places.names.len()).map(|place| (place, 1.0)).collect();
+        if places.names.is_empty() {
+            return Err(infeasible("clients", "the file names no region".into(), "name the clients' regions under `[clients]`"));
         }
-        let all: f64 = clients.iter().map(|(_, share)| share).sum();
-        clients.iter_mut().for_each(|(_, share)| *share /= all);
-        let chosen = &scenario.candidates;
-        let mut regions: Vec<usize> = chosen.regions.iter().map(at).collect();
-        if regions.is_empty() {
-            regions = (0..places.names.len()).collect();
-        }
-        regions.sort_unstable();
-        regions.dedup();
-        let mut counts = if chosen.replicas.is_empty() { REPLICAS.to_vec() } else { chosen.replicas.clone() };
-        counts.sort_unstable();
-        counts.dedup();
-        let mut strategies = chosen.strategies.clone();
-        if strategies.is_empty() {
-            strategies = concur::registry().iter().copied().map(DecisionMaking::from).collect();
-        }
-        let (mut losses, mut harms) = (Vec::new(), Vec::new());
-        for fear in &scenario.fears {
-            match fear {
-                Fear::Lose(regions) => losses.push(regions.iter().map(at).collect()),
-                Fear::Slow(region) => harms.push(Harm::Slow(at(region))),
-                Fear::SlowDisk(region) => harms.push(Harm::SlowDisk(at(region))),
-                Fear::Cut(a, b) => harms.push(Harm::Cut(at(a), at(b))),
-            }
-        }
-        if losses.is_empty() && regions.len() > 1 {
-            losses = regions.iter().map(|&region| vec![region]).collect();
-        }
-        if places.names.is_empty() || regions.is_empty() {
-            return Err(nothing("the file names no region"));
-        }
-        let ms = places.round_trips.iter().map(|row| row.iter().copied().map(ms).collect()).collect();
-        Ok(Self { scenario, places, clients, regions, counts, strategies, losses, harms, asks: scenario.system.goals, ms })
+        let (candidates, everywhere) = (&scenario.candidates, (0..places.names.len()).collect::<Vec<_>>());
+        let strategies = concur::registry().iter().copied().map(DecisionMaking::from).collect();
+        let at = |name: &String| places.find(name).unwrap_or_default();
+        let fault = |failure: &FailureScenario| match failure {
+            FailureScenario::Lose(_) => None,
+            FailureScenario::Slow(region) => Some(Fault::Slow(at(region))),
+            FailureScenario::SlowDisk(region) => Some(Fault::SlowDisk(at(region))),
+            FailureScenario::Cut(a, b) => Some(Fault::Cut(at(a), at(b))),
+        };
+        let mut setting = Self {
+            scenario,
+            clients: shares(&places, &scenario.clients)
+                .unwrap_or_else(|| everywhere.iter().map(|&place| (place, 1.0 / everywhere.len() as f64)).collect()),
+            regions: Vec::new(),
+            counts: sorted(if candidates.replicas.is_empty() { REPLICAS.to_vec() } else { candidates.replicas.clone() }),
+            strategies: if candidates.strategies.is_empty() { strategies } else { candidates.strategies.clone() },
+            losses: Vec::new(),
+            harms: scenario.fears.iter().filter_map(fault).collect(),
+            namespace: DEFAULT_NAMESPACE.into(),
+            jurisdiction: String::new(),
+            workload: scenario.workload.clone(),
+            goals: scenario.system.goals,
+            order: None,
+            required: vec![0; everywhere.len()],
+            members: None,
+            lead: Vec::new(),
+            bandwidths: bandwidths(scenario, &places)?,
+            ms: places.round_trips.iter().map(|row| row.iter().copied().map(ms).collect()).collect(),
+            places: places.clone(),
+        };
+        setting.set_regions(if candidates.regions.is_empty() { everywhere } else { candidates.regions.iter().map(at).collect() });
+        setting.set_order(candidates.order, scenario.system.etcd_namespace == DEFAULT_NAMESPACE)?;
+        Ok(setting)
     }
 
-    /// The same with one number of replicas and one strategy, and without goals.
-    pub(crate) fn with(&self, count: usize, strategy: DecisionMaking) -> Self {
-        let mut setting = Self { counts: vec![count], strategies: vec![strategy], losses: Vec::new(), harms: Vec::new(), ..self.clone() };
-        setting.asks = Goals::default();
-        setting
+    /// Sets the places that may hold replicas, and the losses that follow from them.
+    pub(crate) fn set_regions(&mut self, regions: Vec<usize>) {
+        self.regions = sorted(regions);
+        let lost = |failure: &FailureScenario| match failure {
+            FailureScenario::Lose(names) => Some(sorted(names.iter().filter_map(|name| self.places.find(name)).collect())),
+            _ => None,
+        };
+        let losses: Vec<Vec<usize>> = self.scenario.fears.iter().filter_map(lost).collect();
+        // Fewer than three regions cannot survive the loss of each.
+        let is_any_loss = losses.is_empty() && self.regions.len() >= 3;
+        self.losses = if is_any_loss { self.regions.iter().map(|&region| vec![region]).collect() } else { losses };
     }
 
-    /// Whether a candidate keeps what the file asks for: the goals, and a quorum after every feared loss.
-    pub fn allows(&self, candidate: &Candidate) -> bool {
-        let goals = &self.asks;
-        let survives = self.losses.iter().filter(|_| self.must_survive()).all(|lost| candidate.survives(lost));
-        survives && self.survives_any(candidate, goals.regions_lost) && self.is_quick(candidate)
-    }
-
-    /// Whether feared losses must be survived: with one region nothing could be.
-    fn must_survive(&self) -> bool {
-        self.regions.len() >= 3 || self.scenario.fears.iter().any(|fear| matches!(fear, Fear::Lose(_)))
-    }
-
-    fn survives_any(&self, candidate: &Candidate, count: usize) -> bool {
-        let mut by_region: Vec<(usize, usize)> = Vec::new();
-        for &region in &candidate.replicas {
-            match by_region.iter_mut().find(|(known, _)| *known == region) {
-                Some((_, replicas)) => *replicas += 1,
-                None => by_region.push((region, 1)),
-            }
+    /// Sets the order that the file states, or a total one if the clients need it.
+    pub(crate) fn set_order(&mut self, stated: Option<Order>, serves_etcd_api: bool) -> Result<(), Invalid> {
+        let needs_total = serves_etcd_api || self.workload.needs_total_order();
+        if needs_total && stated == Some(Order::PerKey) {
+            let what = format!("`{}` is ordered per key, and its clients need a total order", self.namespace);
+            return Err(infeasible("workload", what, "remove `order`, or `api` and `needs`"));
         }
-        // Votes weigh the same, so those with most replicas are the worst loss.
-        by_region.sort_by_key(|(region, replicas)| (std::cmp::Reverse(*replicas), *region));
-        let lost: Vec<usize> = by_region.iter().take(count).map(|(region, _)| *region).collect();
-        lost.is_empty() || candidate.survives(&lost)
-    }
-
-    fn is_quick(&self, candidate: &Candidate) -> bool {
-        let goal = self.asks.write_latency;
-        goal.is_none_or(|goal| self.clients.iter().all(|&(place, _)| self.write_ms(candidate, place, &[]) <= ms(goal)))
+        self.order = stated.or(needs_total.then_some(Order::Total));
+        Ok(())
     }
 
     /// The order of commands that goes with a strategy.
     pub(crate) fn order_of(&self, strategy: DecisionMaking) -> Order {
-        let own = if strategy.0.traits.order == Ordering::Total { Order::Total } else { Order::PerKey };
-        self.scenario.candidates.order.unwrap_or(own)
+        self.order.unwrap_or(if strategy.0.traits.order == Ordering::Total { Order::Total } else { Order::PerKey })
     }
 
-    /// The mean latency of all clients' operations in ms after these regions were lost, with their clients; infinite if writes stop.
-    pub fn mean_ms(&self, candidate: &Candidate, lost: &[usize]) -> f64 {
-        Distances::of(self, candidate, lost).map_or(f64::INFINITY, |distances| {
-            let entries = Entries::of(self, &candidate.replicas, lost);
-            entries.mean_ms(|entry| distances.operation_ms(self, candidate, entry))
-        })
+    /// The longest round trip between a candidate's replicas.
+    pub(crate) fn diameter(&self, candidate: &Candidate) -> Duration {
+        let row = |&a: &usize| candidate.replicas.iter().map(move |&b| self.places.round_trips[a][b]);
+        candidate.replicas.iter().flat_map(row).max().unwrap_or_default()
     }
 
-    /// The worst mean latency after a feared loss.
-    pub fn after_ms(&self, candidate: &Candidate) -> f64 {
-        self.losses.iter().map(|lost| self.mean_ms(candidate, lost)).fold(self.mean_ms(candidate, &[]), f64::max)
+    /// The election timeout of a candidate: the file's own if the distances allow it, or else ten round trips.
+    pub(crate) fn election_timeout(&self, candidate: &Candidate) -> Duration {
+        let (stated, diameter) = (self.scenario.system.timeouts.election, self.diameter(candidate));
+        let is_kept = stated != Timeouts::default().election && stated >= diameter * 5;
+        if is_kept { stated } else { stated.max(Duration::from_millis((diameter * 10).as_micros().div_ceil(100_000) as u64 * 100)) }
     }
 
-    /// The feared loss after which a candidate is slowest.
-    pub fn worst_loss(&self, candidate: &Candidate) -> Option<&Vec<usize>> {
-        let slower = |a: &&Vec<usize>, b: &&Vec<usize>| self.mean_ms(candidate, a).total_cmp(&self.mean_ms(candidate, b));
-        self.losses.iter().filter(|lost| candidate.survives(lost)).max_by(slower)
-    }
-
-    /// What a candidate is tried under: the feared loss after which it is slowest, and everything else that is feared.
-    pub fn harms_of(&self, candidate: &Candidate) -> Vec<Harm> {
-        self.worst_loss(candidate).cloned().map(Harm::Lost).into_iter().chain(self.harms.iter().cloned()).collect()
-    }
-
-    /// Who takes over once these regions are lost.
-    pub(crate) fn leader_without(&self, candidate: &Candidate, lost: &[usize]) -> usize {
-        Distances::of(self, candidate, lost).map_or(0, |distances| distances.leader)
-    }
-
-    /// How long a write takes that a client at `place` asks for.
-    pub fn write_ms(&self, candidate: &Candidate, place: usize, lost: &[usize]) -> f64 {
-        let Some(distances) = Distances::of(self, candidate, lost) else { return f64::INFINITY };
-        let (way, entry) = self.entry(&candidate.replicas, lost, place);
-        way + distances.write_ms(candidate.strategy.0.traits.delay, entry, self.conflicts(candidate))
-    }
-
-    /// How long a read takes.
-    pub fn read_ms(&self, candidate: &Candidate, place: usize, lost: &[usize]) -> f64 {
-        let Some(distances) = Distances::of(self, candidate, lost) else { return f64::INFINITY };
-        let (way, entry) = self.entry(&candidate.replicas, lost, place);
-        way + distances.read_ms(candidate.strategy.0.traits.delay, self.scenario.workload.level, entry)
-    }
-
-    /// For how long after a write was acknowledged a client at `place` can begin a read that misses it at the nearest replica, for the
-    /// writer where that is longest. Only distance counts: the leader, or without one the writer's replica, commits and tells the others at once.
-    pub fn staleness_ms(&self, candidate: &Candidate, place: usize) -> f64 {
-        let Some(distances) = Distances::of(self, candidate, &[]) else { return f64::INFINITY };
-        let (way, entry) = self.entry(&candidate.replicas, &[], place);
-        let missed = |&(writer, _): &(usize, f64)| {
-            let (back, origin) = self.entry(&candidate.replicas, &[], writer);
-            let commits = if candidate.strategy.0.traits.delay == Delay::Leader { distances.leader } else { origin };
-            let from = &distances.between[commits];
-            ((from[entry] - way) - (from[origin] + back)) / 2.0
+    /// A candidate's regions, leader and quorums: "in ohio, virginia and oregon, led from ohio".
+    pub(crate) fn placement(&self, candidate: &Candidate) -> String {
+        let region = |group: &[usize]| match (group.len(), &self.places.names[group[0]]) {
+            (1, name) => name.clone(),
+            (count, name) => format!("{name} ({count} replicas)"),
         };
-        self.clients.iter().map(missed).fold(0.0, f64::max)
-    }
-
-    /// The replica that a client at `place` asks, and the way there and back.
-    pub(crate) fn entry(&self, replicas: &[usize], lost: &[usize], place: usize) -> (f64, usize) {
-        let way = |(number, region): (usize, &usize)| (self.ms[place][*region], number);
-        let left = replicas.iter().enumerate().filter(|(_, region)| !lost.contains(region)).map(way);
-        left.min_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or((f64::INFINITY, 0))
-    }
-
-    fn conflicts(&self, candidate: &Candidate) -> f64 {
-        match candidate.order {
-            // What is on other keys is ordered too.
-            Order::Total if candidate.strategy.0.traits.order != Ordering::Total => 1.0,
-            _ => self.scenario.workload.conflicts,
-        }
+        format!("in {}{}", list(candidate.replicas.chunk_by(PartialEq::eq).map(region), "and"), candidate.leader_and_quorums(self))
     }
 }
 
-/// Most replicas that a group can have here.
-const REPLICAS_MAX: usize = 13;
-
-/// Which replicas the clients ask, and how far away these are: the same for every strategy and every leader.
-pub(crate) struct Entries {
-    /// The share of clients that ask each replica.
-    shares: [f64; REPLICAS_MAX],
-    /// The mean way of a client to its replica and back.
-    way_ms: f64,
-    all: f64,
-}
-
-impl Entries {
-    pub(crate) fn of(setting: &Setting<'_>, replicas: &[usize], lost: &[usize]) -> Self {
-        let mut entries = Self { shares: [0.0; REPLICAS_MAX], way_ms: 0.0, all: 0.0 };
-        for &(place, share) in setting.clients.iter().filter(|(place, _)| !lost.contains(place)) {
-            let (way, entry) = setting.entry(replicas, lost, place);
-            entries.shares[entry] += share;
-            entries.way_ms += share * way;
-            entries.all += share;
-        }
-        entries
+impl Candidate {
+    /// Its number of replicas, its leader and its quorums, in a few words.
+    pub fn detail(&self, setting: &Setting<'_>) -> String {
+        counted(self.replicas.len(), "replicas") + &self.leader_and_quorums(setting)
     }
 
-    /// The mean of what takes so long from each replica on.
-    pub(crate) fn mean_ms(&self, from_ms: impl Fn(usize) -> f64) -> f64 {
-        let used = self.shares.iter().enumerate().filter(|(_, share)| **share > 0.0);
-        let sum: f64 = used.map(|(entry, share)| share * from_ms(entry)).sum();
-        if self.all > 0.0 { (self.way_ms + sum) / self.all } else { 0.0 }
+    fn leader_and_quorums(&self, setting: &Setting<'_>) -> String {
+        let leader =
+            self.leader_region().filter(|_| self.regions().len() > 1).map(|region| format!(", led from {}", setting.places.names[region]));
+        let quorums = self.quorums.map(|(prepare, accept, _)| format!(", with quorums of {accept} to write and {prepare} to elect"));
+        leader.into_iter().chain(quorums).collect()
     }
 }
 
-/// The round trips in ms among the replicas that are left, how far each one's quorums are, and who leads.
-pub(crate) struct Distances {
-    all: usize,
-    between: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
-    /// By phase.
-    near: [[f64; REPLICAS_MAX]; 3],
-    pub(crate) leader: usize,
+/// The places with clients and their shares, or `None` if there are no clients.
+pub(crate) fn shares(places: &Places, clients: &[(String, f64)]) -> Option<Vec<(usize, f64)>> {
+    let weights = places.weights(clients);
+    let total: f64 = weights.iter().sum();
+    (total > 0.0)
+        .then(|| weights.iter().enumerate().filter(|(_, weight)| **weight > 0.0).map(|(place, weight)| (place, weight / total)).collect())
 }
 
-const PHASES: [Phase; 3] = [Phase::Prepare, Phase::Accept, Phase::Fast];
+fn sorted(mut numbers: Vec<usize>) -> Vec<usize> {
+    numbers.sort_unstable();
+    numbers.dedup();
+    numbers
+}
 
-impl Distances {
-    /// Nothing if too few are left.
-    fn of(setting: &Setting<'_>, candidate: &Candidate, lost: &[usize]) -> Option<Self> {
-        let quorums = candidate.quorum_system();
-        if !lost.is_empty() && !candidate.survives(lost) {
-            return None;
-        }
-        let sizes = PHASES.map(|phase| quorums.size(phase));
-        let mut distances = Self::between(setting, &candidate.replicas, lost, sizes);
-        distances.leader = candidate.leader.unwrap_or_default();
-        if lost.contains(&candidate.replicas[distances.leader]) {
-            // Whoever serves the clients that are left best takes over.
-            let entries = Entries::of(setting, &candidate.replicas, lost);
-            let served = |leader: usize| entries.mean_ms(|entry| distances.between[entry][leader]) + distances.near[1][leader];
-            let left = (0..candidate.replicas.len()).filter(|number| !lost.contains(&candidate.replicas[*number]));
-            distances.leader = left.min_by(|a, b| served(*a).total_cmp(&served(*b)))?;
-        }
-        Some(distances)
-    }
-
-    pub(crate) fn between(setting: &Setting<'_>, replicas: &[usize], lost: &[usize], sizes: [usize; 3]) -> Self {
-        let all = replicas.len().min(REPLICAS_MAX);
-        let mut distances = Self { all, between: [[0.0; REPLICAS_MAX]; REPLICAS_MAX], near: [[0.0; REPLICAS_MAX]; 3], leader: 0 };
-        for a in 0..all {
-            for b in 0..all {
-                let gone = lost.contains(&replicas[a]) || lost.contains(&replicas[b]);
-                distances.between[a][b] = match a == b {
-                    true => 0.0,
-                    false if gone => f64::INFINITY,
-                    false => setting.ms[replicas[a]][replicas[b]],
-                };
-            }
-            let mut row = distances.between[a];
-            row[..all].sort_unstable_by(f64::total_cmp);
-            for (near, size) in distances.near.iter_mut().zip(sizes) {
-                near[a] = row.get(size.wrapping_sub(1)).copied().filter(|_| size <= all).unwrap_or(f64::INFINITY);
+fn bandwidths(scenario: &Scenario, places: &Places) -> Result<Vec<Vec<u64>>, Invalid> {
+    let count = places.names.len();
+    let every_link = scenario.bandwidths.iter().find(|link| link.between.is_none()).map_or(0, |link| link.bits_per_second);
+    let mut table: Vec<Vec<u64>> = (0..count).map(|a| (0..count).map(|b| if a == b { 0 } else { every_link }).collect()).collect();
+    for (link, (a, b)) in scenario.bandwidths.iter().filter_map(|link| Some((link, link.between.as_ref()?))) {
+        match (places.find(a), places.find(b)) {
+            (Some(a), Some(b)) => (table[a][b], table[b][a]) = (link.bits_per_second, link.bits_per_second),
+            _ => {
+                let what = format!("a bandwidth is given between {a:?} and {b:?}, and the scenario does not have both regions");
+                return Err(infeasible("link", what, "correct the name, or remove the link"));
             }
         }
-        distances
     }
-
-    fn near(&self, phase: Phase, number: usize) -> f64 {
-        self.near[PHASES.iter().position(|known| *known == phase).unwrap_or(0)][number]
-    }
-
-    /// What an operation waits for from the replica on that the client asked.
-    pub(crate) fn operation_ms(&self, setting: &Setting<'_>, candidate: &Candidate, entry: usize) -> f64 {
-        let (delay, workload) = (candidate.strategy.0.traits.delay, &setting.scenario.workload);
-        let write = if workload.reads < 1.0 { self.write_ms(delay, entry, setting.conflicts(candidate)) } else { 0.0 };
-        let read = if workload.reads > 0.0 { self.read_ms(delay, workload.level, entry) } else { 0.0 };
-        (1.0 - workload.reads) * write + workload.reads * read
-    }
-
-    fn write_ms(&self, delay: Delay, entry: usize, conflicts: f64) -> f64 {
-        let least = delay.least_of(|phase, number| self.near(phase, number), |a, b| self.between[a][b], self.leader, entry);
-        let slow = self.near(Phase::Accept, entry);
-        match delay {
-            Delay::Leader => least,
-            // Without a fast quorum every write takes both rounds.
-            Delay::Fast if least.is_infinite() => slow * 2.0,
-            Delay::Fast => least + conflicts * slow,
-            Delay::TwoRounds => least * (1.0 + conflicts),
-            // Whoever proposes nothing has to say so.
-            Delay::Turns => self.between[entry][..self.all].iter().copied().filter(|way| way.is_finite()).fold(least, f64::max),
-        }
-    }
-
-    fn read_ms(&self, delay: Delay, level: Level, entry: usize) -> f64 {
-        match (level, delay) {
-            (Level::Eventual, _) => 0.0,
-            (Level::Strong, Delay::Leader) => self.between[entry][self.leader] + self.near(Phase::Prepare, self.leader),
-            (Level::Strong, _) => self.near(Phase::Prepare, entry),
-        }
-    }
+    Ok(table)
 }
 
-pub(crate) fn ms(duration: Duration) -> f64 {
-    duration.as_secs_f64() * 1e3
-}
-
-/// Nothing can be chosen.
-pub(crate) fn nothing(what: &str) -> Invalid {
-    let finding = Finding {
-        code: "C082",
-        severity: Severity::Error,
-        field: "candidates".into(),
-        place: None,
-        what: what.into(),
-        why: "a system needs replicas somewhere, and a strategy that keeps what the file asks for".into(),
-        fix: "name regions under `[clients]`, allow more under `[candidates]`, or ask for less under `[goals]`".into(),
-    };
-    Invalid { findings: vec![finding] }
+fn check_limits(scenario: &Scenario) -> Result<(), Invalid> {
+    let workloads =
+        std::iter::once(&scenario.workload).chain(scenario.namespaces.iter().filter_map(|namespace| namespace.workload.as_ref()));
+    let value_bytes = workloads.map(|workload| workload.value_bytes).max().unwrap_or_default();
+    let limits = [
+        ("failure", scenario.fears.len(), FAILURES_MAX, "failure scenarios", "keep the most likely ones"),
+        ("namespace", scenario.system.namespaces.len(), NAMESPACES_MAX, "namespaces", "keep one namespace for each kind of data"),
+        (
+            "workload.value_bytes",
+            value_bytes,
+            scenario.system.limits.request_bytes_max,
+            "bytes in a value",
+            "raise `limits.request_bytes_max`",
+        ),
+    ];
+    match limits.into_iter().find(|(_, count, limit, ..)| count > limit) {
+        Some((field, count, limit, what, fix)) => {
+            Err(over_limit(field, format!("there are {count} {what}, and the limit is {limit}"), fix))
+        }
+        None => Ok(()),
+    }
 }

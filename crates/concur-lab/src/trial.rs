@@ -1,10 +1,14 @@
 //! One simulated run of a candidate under the scenario's workload, and what its clients waited.
 
-use crate::setting::ms;
-use crate::{Candidate, Harm, Setting};
-use concur::Order;
+use crate::candidate::Candidate;
+use crate::distribution::{Distribution, Sample};
+use crate::downscale::Downscale;
+use crate::fault::Fault;
+use crate::setting::Setting;
+use crate::text::ms;
+use concur::{Freshness, Level, Limits, Network, Order, Volume};
 use concur_kv::Ordering;
-use concur_sim::load::{Clients, Cost, Keys, Load, LoadError, Measured, Trouble};
+use concur_sim::load::{Clients, Keys, Load, LoadError, Measured, Trouble};
 use std::time::Duration;
 
 /// What a run differs in from the scenario.
@@ -24,7 +28,7 @@ pub struct Conditions {
     pub warm_up: Duration,
     /// How long it lasts after the warm-up.
     pub lasts: Duration,
-    /// It ends after so many answers, if that is sooner.
+    /// It ends after so many answers, if that is sooner and the slowest region has had several.
     pub answers_max: usize,
     /// Whether messages are recorded.
     pub record: bool,
@@ -33,9 +37,9 @@ pub struct Conditions {
 impl Conditions {
     /// Those of the scenario.
     pub fn of(setting: &Setting<'_>) -> Self {
-        let workload = &setting.scenario.workload;
+        let workload = &setting.workload;
         Self {
-            conflicts: workload.conflicts,
+            conflicts: workload.conflict_rate(),
             reads: workload.reads,
             load: 1.0,
             lost: Vec::new(),
@@ -47,11 +51,11 @@ impl Conditions {
         }
     }
 
-    /// The same with this from the beginning to the end. Lost regions take their clients with them.
-    pub fn under(&self, harm: &Harm, candidate: &Candidate) -> Self {
-        match harm {
-            Harm::Lost(regions) => Self { lost: regions.clone(), ..self.clone() },
-            _ => Self { troubles: harm.troubles(&candidate.replicas, Duration::ZERO, ALWAYS), ..self.clone() },
+    /// The same under a fault that lasts for the whole run. Lost regions take their clients with them.
+    pub fn under(&self, fault: &Fault, candidate: &Candidate) -> Self {
+        match fault {
+            Fault::Lost(regions) => Self { lost: regions.clone(), ..self.clone() },
+            _ => Self { troubles: fault.troubles(&candidate.replicas, Duration::ZERO, ALWAYS), ..self.clone() },
         }
     }
 }
@@ -63,7 +67,7 @@ pub struct Trial {
     pub mean_ms: f64,
     /// The mean latency of each region's clients, in the order of [`Setting::clients`]; NaN where nothing was answered.
     pub by_region_ms: Vec<f64>,
-    /// Every latency in ms, rising.
+    /// Every latency in ms, rising and unweighted.
     pub latencies_ms: Vec<f64>,
     /// Answers a second.
     pub throughput: f64,
@@ -71,11 +75,18 @@ pub struct Trial {
     pub far_bytes: f64,
     /// Operations that waited at the end.
     pub unanswered: usize,
+    /// Every answer with its weight. A client without any answer has one sample, as long as the run.
+    pub samples: Vec<Sample>,
+    /// The number of simulated events, which measures the cost of the run.
+    pub events: u64,
 }
 
 impl Trial {
-    /// The latency in ms that this share of operations keeps.
+    /// A quantile of the latency in ms, with each region counted by its share of clients.
     pub fn quantile_ms(&self, share: f64) -> f64 {
+        if !self.samples.is_empty() {
+            return Distribution::new(&self.samples).quantile_ms(share);
+        }
         let last = self.latencies_ms.len().checked_sub(1);
         last.map_or(f64::INFINITY, |last| self.latencies_ms[(last as f64 * share).round() as usize])
     }
@@ -86,89 +97,129 @@ const ALWAYS: Duration = Duration::from_secs(86_400);
 /// The shortest time that clients work before it counts.
 const WARM_UP_MIN: Duration = Duration::from_millis(100);
 
-/// Runs a candidate, and summarises what was measured.
+/// The most operations of a warm-up, unless the slowest region needs longer.
+const WARM_UP_OPERATIONS_MAX: f64 = 150.0;
+/// A longer election timeout of the file is simulated as this one.
+const ELECTION_MAX: Duration = Duration::from_secs(60);
+/// A run ends after so many events, whatever the protocol does.
+const EVENTS_MAX: u64 = 250_000;
+
+/// Simulates a candidate and summarises the measurements.
+///
+/// # Errors
+/// If the simulator refuses the candidate or the conditions.
 pub fn trial(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Result<Trial, LoadError> {
-    concur_sim::load::run(&load(setting, candidate, conditions, seed)).map(|measured| summary(setting, &measured))
+    let (load, scale) = (load(setting, candidate, conditions, seed), downscale(setting, candidate, conditions));
+    let measured = concur_sim::load::run(&load)?;
+    let samples = samples(setting, &load, &measured);
+    let region_mean_ms = |&(place, _): &(usize, f64)| {
+        let region = Distribution::new(samples.iter().filter(|sample| sample.place == place));
+        if region.is_empty() { f64::NAN } else { region.mean_ms() }
+    };
+    let mut latencies_ms: Vec<f64> = measured.answers.iter().map(|answer| ms(answer.took)).collect();
+    latencies_ms.sort_by(f64::total_cmp);
+    let far = measured.bytes.iter().enumerate().flat_map(|(from, row)| row.iter().enumerate().filter(move |(to, _)| *to != from));
+    let answered = (measured.throughput * measured.lasted.as_secs_f64()).max(1.0);
+    Ok(Trial {
+        // Where every client is in a lost region, nobody waits.
+        mean_ms: if load.clients.is_empty() { 0.0 } else { Distribution::new(&samples).mean_ms() },
+        by_region_ms: setting.clients.iter().map(region_mean_ms).collect(),
+        far_bytes: far.map(|(_, bytes)| *bytes as f64).sum::<f64>() * scale.value_factor / answered,
+        latencies_ms,
+        throughput: measured.throughput * scale.factor,
+        unanswered: (measured.unanswered as f64 * scale.factor) as usize,
+        samples,
+        events: measured.events,
+    })
 }
 
-/// A candidate under these conditions, as the simulator takes it.
+/// The simulator's input for a candidate under these conditions. A large workload is scaled down at the same utilisation.
 pub fn load(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Load {
-    let workload = &setting.scenario.workload;
-    let farthest = candidate.replicas.iter().flat_map(|&a| candidate.replicas.iter().map(move |&b| (a, b)));
-    let farthest = farthest.map(|(a, b)| setting.places.round_trips[a][b]).max().unwrap_or_default();
-    let number = |replica: &usize| conditions.lost.contains(&candidate.replicas[*replica]);
-    let lost: Vec<usize> = (0..candidate.replicas.len()).filter(number).collect();
+    let (workload, system, scale) = (&setting.workload, &setting.scenario.system, downscale(setting, candidate, conditions));
+    let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(ALWAYS).min(ALWAYS * 100);
+    let diameter = setting.diameter(candidate);
+    let lost: Vec<usize> =
+        (0..candidate.replicas.len()).filter(|&replica| conditions.lost.contains(&candidate.replicas[replica])).collect();
     let is_cut = conditions.troubles.iter().any(|trouble| matches!(trouble, Trouble::Cut { from: Duration::ZERO, .. }));
-    let is_whole = lost.is_empty() && !is_cut;
-    // What is lost from the beginning is only to be noticed.
-    let election_min = if is_whole { Duration::from_secs(1) } else { WARM_UP_MIN };
-    let election = (farthest * 10).max(election_min);
+    let is_healthy = lost.is_empty() && !is_cut;
+    // A fault from the beginning only has to be detected, which a short timeout does with fewer events.
+    let election = if is_healthy { setting.election_timeout(candidate).min(ELECTION_MAX) } else { WARM_UP_MIN };
+    let election = election.max(diameter * if is_healthy { 5 } else { 10 }).max(seconds(5.0 * scale.queueing_s));
+    let warm_up = conditions.warm_up.min((diameter * 10).max(WARM_UP_MIN)).min(seconds(WARM_UP_OPERATIONS_MAX / scale.expected_rate));
+    let warm_up = if conditions.warm_up.is_zero() { warm_up } else { warm_up.max(seconds(2.0 * scale.slowest_s)) };
+    let lasts_min =
+        if conditions.answers_max == usize::MAX { 0.0 } else { (10.0 * scale.slowest_s).max(300.0 / scale.expected_rate.max(1e-3)) };
     let leader = match candidate.leader {
         Some(leader) if lost.contains(&leader) => Some(setting.leader_without(candidate, &conditions.lost)),
         leader => leader,
     };
-    // Until answers have come and gone a few times; among neighbours that is soon, and they do much in two seconds.
-    let warm_up = conditions.warm_up.min((farthest * 10).max(WARM_UP_MIN));
-    let warm_up = if is_whole { warm_up } else { warm_up + election * 2 };
-    let mut troubles = conditions.troubles.clone();
-    if !lost.is_empty() {
-        troubles.push(Trouble::Down { replicas: lost, from: Duration::ZERO, lasts: ALWAYS });
-    }
-    let clients = numbers(setting, workload.clients as f64 * conditions.load, &conditions.lost);
-    let all: usize = clients.iter().map(|(_, count)| count).sum();
-    let clients = clients.into_iter().map(|(place, count)| Clients {
-        rate: workload.rate.map(|rate| rate * conditions.load * count as f64 / all.max(1) as f64),
-        reads: conditions.reads,
-        level: workload.level,
-        ..Clients::at(place, count)
-    });
+    let down = (!lost.is_empty()).then_some(Trouble::Down { replicas: lost, from: Duration::ZERO, lasts: ALWAYS });
+    // A client stays with its replica, so a token never makes it wait.
+    let (level, staleness_bound) = match workload.read_level() {
+        Freshness::Strong => (Level::Strong, None),
+        Freshness::Bounded(bound) => (Level::Eventual, Some(bound)),
+        _ => (Level::Eventual, None),
+    };
+    let (conflicts, conflicting_clients) = if conditions.conflicts == workload.conflict_rate() {
+        (workload.conflicts, workload.conflicting_clients)
+    } else {
+        (conditions.conflicts, 0.0)
+    };
+    let clients =
+        |&(place, count, rate): &(usize, usize, Option<f64>)| Clients { rate, reads: conditions.reads, level, ..Clients::at(place, count) };
     Load {
         replicas: candidate.replicas.clone(),
         quorums: candidate.quorums,
         leader,
         ordering: if candidate.order == Order::Total { Ordering::Total } else { Ordering::PerKey },
-        clients: clients.collect(),
-        keys: Keys { hot_per_million: (conditions.conflicts.clamp(0.0, 1.0) * 1e6) as u32, ..Keys::default() },
-        value_bytes: workload.value_bytes,
-        cost: Cost::machine(),
-        troubles,
-        warm_up,
-        lasts: conditions.lasts,
-        answers_max: conditions.answers_max,
+        thrifty: matches!(system.network, Network::Stream { volume: Volume::Thrifty, .. }),
+        clients: scale.clients.iter().map(clients).collect(),
+        keys: Keys { hot_per_million: (scale.conflicts(conflicts) * 1e6).round() as u32, ..Keys::default() },
+        conflicting_clients,
+        staleness_bound,
+        value_bytes: scale.value_bytes,
+        cost: scale.cost(),
+        bandwidths: setting.bandwidths.iter().map(|row| row.iter().map(|bits| scale.bandwidth(*bits)).collect()).collect(),
+        troubles: conditions.troubles.iter().cloned().chain(down).collect(),
+        warm_up: if is_healthy { warm_up } else { warm_up + election * 2 },
+        lasts: conditions.lasts.max(seconds(lasts_min)),
+        answers_max: conditions.answers_max.max((4.0 * scale.slowest_s * scale.expected_rate) as usize),
+        cycle_min: seconds(scale.cycle_min_s),
+        outstanding_max: scale.outstanding_max,
+        events_max: EVENTS_MAX,
+        batches_in_flight_max: Some(system.limits.batches_in_flight_max)
+            .filter(|stated| *stated != Limits::default().batches_in_flight_max),
         election,
         heartbeat: election / 10,
-        jitter: (farthest / 20).min(Duration::from_millis(1)),
+        jitter: (diameter / 20).min(Duration::from_millis(1)),
         seed,
         record: conditions.record,
         ..Load::new(candidate.strategy.0, setting.places.round_trips.clone())
     }
 }
 
-/// How many clients there are at each place: in proportion to their shares, and at least one.
-fn numbers(setting: &Setting<'_>, clients: f64, lost: &[usize]) -> Vec<(usize, usize)> {
-    let there = setting.clients.iter().filter(|(place, _)| !lost.contains(place));
-    there.map(|&(place, share)| (place, (share * clients).round().max(1.0) as usize)).collect()
+fn downscale(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditions) -> Downscale {
+    Downscale::new(setting, candidate, conditions.load, conditions.reads, &conditions.lost)
 }
 
-fn summary(setting: &Setting<'_>, measured: &Measured) -> Trial {
-    let of = |place: usize| measured.answers.iter().filter(move |answer| answer.place == place).map(|answer| ms(answer.took));
-    let mean = |(place, _): &(usize, f64)| {
-        let (sum, count) = of(*place).fold((0.0, 0.0), |(sum, count), took| (sum + took, count + 1.0));
-        sum / count
-    };
-    let by_region_ms: Vec<f64> = setting.clients.iter().map(mean).collect();
-    let known = || setting.clients.iter().zip(&by_region_ms).filter(|(_, mean)| mean.is_finite());
-    let (sum, shares) = known().fold((0.0, 0.0), |(sum, shares), ((_, share), mean)| (sum + share * mean, shares + share));
-    let mut latencies_ms: Vec<f64> = measured.answers.iter().map(|answer| ms(answer.took)).collect();
-    latencies_ms.sort_by(f64::total_cmp);
-    let far = measured.bytes.iter().enumerate().flat_map(|(from, row)| row.iter().enumerate().filter(move |(to, _)| *to != from));
-    let far: u64 = far.map(|(_, bytes)| bytes).sum();
-    Trial {
-        mean_ms: if shares > 0.0 { sum / shares } else { f64::INFINITY },
-        by_region_ms,
-        far_bytes: far as f64 / latencies_ms.len().max(1) as f64,
-        latencies_ms,
-        throughput: measured.throughput,
-        unanswered: measured.unanswered,
+/// Weights the answers so that each region counts by its share and, in a closed loop, each of its clients equally.
+fn samples(setting: &Setting<'_>, load: &Load, measured: &Measured) -> Vec<Sample> {
+    // A unit is a client in a closed loop and a region in an open one: its place, its weight, and its number of answers.
+    let (mut units, mut unit_of): (Vec<(usize, f64, usize)>, Vec<usize>) = Default::default();
+    for clients in &load.clients {
+        let share = setting.clients.iter().find(|(place, _)| *place == clients.place).map_or(0.0, |(_, share)| *share);
+        let count = if clients.rate.is_some() { 1 } else { clients.count };
+        unit_of.extend((0..clients.count).map(|client| units.len() + client % count));
+        units.extend(std::iter::repeat_n((clients.place, share / count as f64, 0), count));
     }
+    measured.answers.iter().for_each(|answer| units[unit_of[answer.client]].2 += 1);
+    let Some(slowest) = measured.answers.iter().map(|answer| answer.took).max() else { return Vec::new() };
+    let answered = measured.answers.iter().map(|answer| {
+        let (place, weight, answers) = units[unit_of[answer.client]];
+        Sample { latency_ms: ms(answer.took), weight: weight / answers as f64, place, is_read: answer.read }
+    });
+    let (latency_ms, is_read) = (ms(measured.lasted.max(slowest)), load.clients.iter().all(|clients| clients.reads >= 1.0));
+    let starved =
+        units.iter().filter(|(.., answers)| *answers == 0).map(|&(place, weight, _)| Sample { latency_ms, weight, place, is_read });
+    answered.chain(starved).collect()
 }

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Measures the strategies over one table of round trips, or over every published one.
-pub(super) fn run(strategies: &[Strategy], file: Option<&Path>, output: &Output) -> Outcome {
+pub(super) fn run(strategies: &[Strategy], file: Option<&Path>, regions: &[String], output: &Output) -> Outcome {
     let mut tables = Vec::new();
-    for (name, topology) in topologies(file)? {
+    for (name, topology) in topologies(file, regions)? {
         let printed = printed(&name);
         let mut lines = Vec::new();
         for &strategy in strategies {
@@ -44,9 +44,12 @@ fn measured(strategy: Strategy, topology: &Topology, printed: &[Printed]) -> Opt
     told.recv_timeout(TIME_MAX).ok()?.ok()
 }
 
-fn topologies(file: Option<&Path>) -> Outcome<Vec<(String, Topology)>> {
+fn topologies(file: Option<&Path>, regions: &[String]) -> Outcome<Vec<(String, Topology)>> {
+    if !regions.is_empty() {
+        return Ok(vec![topology::of_regions(regions)?]);
+    }
     if let Some(path) = file {
-        return Ok(vec![(path.display().to_string(), topology::read(path)?)]);
+        return Ok(vec![(path.display().to_string(), topology::read(path, topology::SITES_MAX)?)]);
     }
     let published = |(name, csv): &(&str, &str)| Ok(((*name).to_owned(), Topology::parse(csv)?));
     let published = PUBLISHED.iter().map(published).collect::<Result<_, String>>();

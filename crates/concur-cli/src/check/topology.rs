@@ -7,8 +7,8 @@ use crate::text;
 use concur_sim::latency::{self, Topology};
 use std::path::Path;
 
-/// The most sites that can be simulated.
-const SITES_MAX: usize = 7;
+/// The most sites of `concur check --latency`, which puts a replica at each.
+pub(super) const SITES_MAX: usize = 7;
 /// The longest round trip that can be measured, in milliseconds: beyond it no client waits for an answer.
 const RTT_MS_MAX: f64 = 4_000.0;
 /// A heading is looked for in so many rows: titles and remarks may stand above it.
@@ -17,15 +17,33 @@ const ROWS_ABOVE_MAX: usize = 20;
 const COLUMNS_MAX: usize = 50;
 
 /// Reads a table of round trips.
-pub(super) fn read(file: &Path) -> Outcome<Topology> {
+pub(crate) fn read(file: &Path, sites_max: usize) -> Outcome<Topology> {
     let text = text::read(file)?;
-    topology(&text).map_err(|why| {
+    topology(&text, sites_max).map_err(|why| {
         let why = readable(why.as_bytes());
         Failure::new(Exit::Invalid, format!("{} is not a table of round trips: {why}", file.display()))
     })
 }
 
-fn topology(text: &str) -> Result<Topology, String> {
+/// The round trips between cloud regions, from the catalog that `validate` and the lab use.
+pub(super) fn of_regions(names: &[String]) -> Outcome<(String, Topology)> {
+    let invalid = |message: String| Failure::new(Exit::Invalid, readable(message.as_bytes()));
+    if names.len() > SITES_MAX {
+        return Err(invalid(format!("--regions names {} regions, and the limit is {SITES_MAX}", names.len())));
+    }
+    if let Some(name) = names.iter().find(|name| concur::regions::find(name).is_none()) {
+        let guess = concur::regions::suggest(name).map(|guess| format!("; did you mean `{guess}`?")).unwrap_or_default();
+        return Err(invalid(format!("`{name}` is no region of AWS, Google Cloud or Azure (--topology takes your own sites){guess}")));
+    }
+    let catalog = concur::RoundTrips::new(&[]);
+    let table: Vec<Vec<_>> = names.iter().map(|from| names.iter().map(|to| catalog.between(from, to)).collect()).collect();
+    let source = table.iter().flatten().flatten().map(|round_trip| round_trip.source).max();
+    let rtt =
+        table.iter().map(|row| row.iter().map(|known| known.map(|round_trip| round_trip.time).unwrap_or_default()).collect()).collect();
+    Ok((source.map_or("one region".into(), |source| format!("round trips {source}")), Topology { sites: names.to_vec(), rtt }))
+}
+
+fn topology(text: &str, sites_max: usize) -> Result<Topology, String> {
     let table = table::parse(text)?;
     let (heading, names) = heading(&table.rows);
     let Some((heading, rows)) = table.rows[heading..].split_first() else {
@@ -40,8 +58,8 @@ fn topology(text: &str) -> Result<Topology, String> {
     let named = (0..heading.cells.len()).filter(|column| *column != names && !heading.cells[*column].is_empty());
     let columns: Vec<usize> = named.take(COLUMNS_MAX).filter(is_site).collect();
     let sites: Vec<String> = columns.iter().map(|column| heading.cells[*column].clone()).collect();
-    if sites.len() > SITES_MAX {
-        return Err(format!("line {} names more than {SITES_MAX} sites, and no more can be simulated", heading.line));
+    if sites.len() > sites_max {
+        return Err(format!("line {} names more than {sites_max} sites, and no more can be simulated", heading.line));
     }
     let sign = rows.iter().flat_map(|row| &row.cells).find_map(|cell| decimal_sign(number_and_unit(cell).0));
     let numbers = Numbers { sign, separator: table.separator };

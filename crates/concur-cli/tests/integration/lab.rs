@@ -38,10 +38,7 @@ fn the_lab_names_a_system_that_is_sound_and_says_the_same_again() {
     let dir = scenario("found", SCENARIO);
     let (code, text) = said(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
     assert_eq!(code, Some(0), "{text}");
-    assert!(
-        text.contains("Run ") && text.contains("half of writes within") && text.contains("concur serve --config lab/system.toml"),
-        "{text}"
-    );
+    assert!(text.contains("Run ") && text.contains("(median) and") && text.contains("concur serve --config lab/system.toml"), "{text}");
     let (code, text) = said(&concur(&dir, &["validate", "lab/system.toml"]));
     assert_eq!(code, Some(0), "{text}");
     let report = std::fs::read_to_string(dir.join("lab/report.html")).expect("a report");

@@ -67,7 +67,7 @@ fn closed_forms_agree_with_the_replicas_on_published_tables() {
 fn closed_forms_agree_with_the_replicas_on_drawn_placements() {
     const PLACEMENTS: usize = 200;
     let (mut rng, mut wrong) = (Rng::new(2), Vec::new());
-    let tables = [include_str!("../../topologies/aws-2020-19.csv"), include_str!("../../topologies/gcp-2020-20.csv")];
+    let tables = [include_str!("../../../concur/regions/aws-2020-19.csv"), include_str!("../../../concur/regions/gcp-2020-20.csv")];
     for csv in tables {
         let scenario = scenario(&Topology::parse(csv).expect("it is sound"));
         let setting = Setting::new(&scenario).expect("every round trip is given");

@@ -1,5 +1,7 @@
 //! Integration tests of the lab.
 
 mod closed_forms;
-mod fears;
+mod failures;
 mod levels;
+mod properties;
+mod verdicts;

@@ -1,15 +1,15 @@
-//! What is feared, as a run shows it.
+//! A failure scenario as the simulator injects it.
 
 use crate::places::Places;
 use concur_sim::load::Trouble;
 use std::time::Duration;
 
-/// So many times as long do slow machines and disks take.
-const TIMES: u32 = 10;
+/// The slowdown of slow machines and disks.
+const SLOWDOWN: u32 = 10;
 
-/// Something that is feared. Regions are numbers of [`Places`](crate::Places).
+/// A fault. Regions are numbers of [`Places`](crate::Places).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Harm {
+pub enum Fault {
     /// These regions are lost together.
     Lost(Vec<usize>),
     /// The machines of this region are slow.
@@ -20,7 +20,7 @@ pub enum Harm {
     Cut(usize, usize),
 }
 
-impl Harm {
+impl Fault {
     /// What goes wrong for replicas in these regions, from a moment on and for so long.
     pub fn troubles(&self, replicas: &[usize], from: Duration, lasts: Duration) -> Vec<Trouble> {
         let within =
@@ -31,16 +31,16 @@ impl Harm {
                 if replicas.is_empty() { Vec::new() } else { vec![Trouble::Down { replicas, from, lasts }] }
             }
             Self::Slow(region) => {
-                within(&[*region]).into_iter().map(|replica| Trouble::SlowProcessor { replica, factor: TIMES, from, lasts }).collect()
+                within(&[*region]).into_iter().map(|replica| Trouble::SlowProcessor { replica, factor: SLOWDOWN, from, lasts }).collect()
             }
             Self::SlowDisk(region) => {
-                within(&[*region]).into_iter().map(|replica| Trouble::SlowDisk { replica, factor: TIMES, from, lasts }).collect()
+                within(&[*region]).into_iter().map(|replica| Trouble::SlowDisk { replica, factor: SLOWDOWN, from, lasts }).collect()
             }
             Self::Cut(a, b) => vec![Trouble::Cut { places: (*a, *b), from, lasts }],
         }
     }
 
-    /// What happens, in as few words as fit a picture on a telephone.
+    /// Describes the fault in a few words.
     pub fn says(&self, places: &Places) -> String {
         let name = |region: &usize| places.names[*region].as_str();
         match self {

@@ -1,7 +1,7 @@
 //! Everything that a file can fear is tried.
 
 use concur::Scenario;
-use concur_lab::{Harm, Search};
+use concur_lab::{Fault, Search};
 
 const REGIONS: &str = "[clients]\nvirginia = 2\noregon = 1\nireland = 1\n[candidates]\nreplicas = [3]\n[workload]\nclients = 8\n";
 
@@ -10,7 +10,7 @@ fn latencies(fears: &str, says: &str) -> (f64, f64) {
     let scenario = Scenario::from_toml(&format!("{REGIONS}{fears}")).expect("it is sound");
     let found = Search::new(&scenario).expect("it can be looked into").seeds(1).run().expect("somebody wins");
     let best = found.best();
-    let [(Harm::Lost(_), _), (harm, trials)] = &best.after[..] else { panic!("a region may be lost all the same: {:?}", best.after) };
+    let [(Fault::Lost(_), _), (harm, trials)] = &best.after[..] else { panic!("a region may be lost all the same: {:?}", best.after) };
     assert_eq!(harm.says(&found.setting().places), says);
     assert_eq!(trials.len(), best.now.len());
     assert!(trials.iter().all(|trial| trial.latencies_ms.len() > 20), "clients are answered all the same");
@@ -20,29 +20,29 @@ fn latencies(fears: &str, says: &str) -> (f64, f64) {
 
 #[test]
 fn slow_machine_hurts_little_between_regions() {
-    let (now_ms, after_ms) = latencies("[[fear]]\nslow = \"virginia\"\n", "virginia's nodes are slow");
+    let (now_ms, after_ms) = latencies("[[failure]]\nslow = \"virginia\"\n", "virginia's nodes are slow");
     assert!(after_ms > now_ms && after_ms < now_ms * 1.2, "{after_ms} after {now_ms}");
 }
 
 #[test]
 fn slow_disk_is_noticed() {
-    let (now_ms, after_ms) = latencies("[[fear]]\nslow_disk = \"virginia\"\n", "virginia's disks are slow");
+    let (now_ms, after_ms) = latencies("[[failure]]\nslow_disk = \"virginia\"\n", "virginia's disks are slow");
     assert!(after_ms > now_ms && after_ms < now_ms * 1.2, "{after_ms} after {now_ms}");
 }
 
 #[test]
 fn regions_that_do_not_reach_each_other_are_survived() {
-    let (now_ms, after_ms) = latencies("[[fear]]\ncut = [\"virginia\", \"ireland\"]\n", "virginia–ireland is cut");
+    let (now_ms, after_ms) = latencies("[[failure]]\ncut = [\"virginia\", \"ireland\"]\n", "virginia–ireland is cut");
     assert!(after_ms > now_ms, "{after_ms} after {now_ms}");
 }
 
 #[test]
 fn worst_of_several_fears_counts() {
-    let fears = "[[fear]]\nslow = \"oregon\"\n[[fear]]\nlose = [\"oregon\"]\n";
+    let fears = "[[failure]]\nslow = \"oregon\"\n[[failure]]\nlose = [\"oregon\"]\n";
     let scenario = Scenario::from_toml(&format!("{REGIONS}{fears}")).expect("it is sound");
     let found = Search::new(&scenario).expect("it can be looked into").seeds(1).run().expect("somebody wins");
     let best = found.best();
     assert_eq!(best.after.len(), 2);
-    assert!(matches!(best.after[0].0, Harm::Lost(_)));
+    assert!(matches!(best.after[0].0, Fault::Lost(_)));
     assert!(best.after.iter().all(|(_, trials)| trials[0].mean_ms <= best.after_ms()));
 }

@@ -1,0 +1,70 @@
+//! `Comparison` holds every run of a search.
+
+use crate::curve::{Crossover, Curve};
+use crate::deployment;
+use crate::namespaces::Assignment;
+use crate::placements::Ranked;
+use crate::race::Runner;
+use crate::setting::Setting;
+use crate::standing::Standing;
+
+/// Every run of a search. It borrows the scenario to draw pictures; [`Comparison::result`] gives the owned summary.
+#[derive(Debug)]
+pub struct Comparison<'s> {
+    /// The simulated candidates of the default namespace: the recommended one first, then the others by their scores.
+    pub standings: Vec<Standing>,
+    /// How many candidates the closed forms evaluated.
+    pub seen: usize,
+    /// Whether another candidate tied with the recommended one, which is the less complex.
+    pub close: bool,
+    /// The best candidate of each strategy as one parameter changes.
+    pub curves: Vec<Curve>,
+    /// The confirmed crossovers.
+    pub flips: Vec<Crossover>,
+    pub(crate) setting: Setting<'s>,
+    /// The default namespace's setting without the regions that other namespaces reserved.
+    pub(crate) unconstrained: Setting<'s>,
+    pub(crate) runner: Runner<'s>,
+    /// The ranking by the closed forms.
+    pub(crate) candidates: Vec<Ranked>,
+    /// The other namespaces.
+    pub(crate) assignments: Vec<Assignment<'s>>,
+}
+
+impl<'s> Comparison<'s> {
+    /// The recommended candidate of the default namespace.
+    pub fn best(&self) -> &Standing {
+        &self.standings[0]
+    }
+
+    /// The best candidate of another strategy.
+    pub fn second(&self) -> Option<&Standing> {
+        self.contenders().get(1).map(|index| &self.standings[*index])
+    }
+
+    /// The index among the standings of each strategy's best candidate.
+    pub fn contenders(&self) -> Vec<usize> {
+        let name = |index: usize| self.standings[index].ranked.candidate.name();
+        (0..self.standings.len()).filter(|&index| (0..index).all(|better| name(better) != name(index))).collect()
+    }
+
+    /// The search space of the default namespace.
+    pub fn setting(&self) -> &Setting<'s> {
+        &self.setting
+    }
+
+    /// The recommended system: the scenario's own, with the members, strategies, quorums and leaders that the lab chose.
+    pub fn system(&self) -> concur::System {
+        deployment::system(&self.setting, &self.best().ranked.candidate, &self.assignments)
+    }
+
+    /// The file of the recommended system, with the scenario's tables and comments on how to deploy it.
+    pub fn system_toml(&self) -> String {
+        deployment::file(self.setting.scenario, self.system())
+    }
+
+    /// The standing of each strategy's best candidate.
+    pub(crate) fn compared(&self) -> Vec<&Standing> {
+        self.contenders().into_iter().map(|index| &self.standings[index]).collect()
+    }
+}

@@ -1,0 +1,253 @@
+//! The owned, serialisable summary of a search, and its table of candidates.
+
+use crate::candidate::Candidate;
+use crate::comparison::Comparison;
+use crate::curve::Crossover;
+use crate::distribution::Distribution;
+use crate::namespaces::jurisdiction_cost_ms;
+use crate::setting::{DEFAULT_NAMESPACE, Setting};
+use crate::standing::{Standing, mean_of};
+use concur::Order;
+use serde::Serialize;
+
+/// The result of a search. It borrows nothing.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SearchResult {
+    /// The answer in sentences.
+    pub verdict: Vec<String>,
+    /// The recommendation for each namespace, the default one first.
+    pub recommendations: Vec<Recommendation>,
+    /// The confirmed crossovers of the default namespace.
+    pub crossovers: Vec<Crossover>,
+    /// Its simulated candidates.
+    pub rows: Vec<ResultRow>,
+    /// How many candidates the closed forms evaluated.
+    pub candidates: usize,
+    /// Whether another candidate tied with the recommended one.
+    pub close: bool,
+    /// The file that runs the recommended system.
+    pub system_toml: String,
+}
+
+/// The recommendation for one namespace.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Recommendation {
+    /// The namespace.
+    pub namespace: String,
+    /// The strategy's name.
+    pub strategy: &'static str,
+    /// The region of each replica.
+    pub regions: Vec<String>,
+    /// The leader's region.
+    pub leader: Option<String>,
+    /// The sizes of the prepare, accept and fast quorums, unless they are the strategy's own.
+    pub quorums: Option<(usize, usize, usize)>,
+    /// `total` or `per-key`.
+    pub order: &'static str,
+    /// Whether the etcd API serves this namespace.
+    pub serves_etcd_api: bool,
+    /// The regions whose loss alone stops the namespace.
+    pub critical_regions: Vec<String>,
+    /// The jurisdiction in which all replicas lie.
+    pub jurisdiction: Option<String>,
+    /// The mean latency in ms that the jurisdiction adds.
+    pub jurisdiction_cost_ms: Option<f64>,
+    /// The latency of writes, if the workload has any.
+    pub writes: Option<LatencySummary>,
+    /// The latency of reads, if the workload has any.
+    pub reads: Option<LatencySummary>,
+    /// The same for each region with clients.
+    pub by_region: Vec<RegionLatency>,
+}
+
+/// The latencies of one region's clients.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RegionLatency {
+    /// The region.
+    pub region: String,
+    /// Its share of the clients.
+    pub share: f64,
+    /// The region of the replica to which they connect.
+    pub nearest_replica: String,
+    /// The latency of their writes.
+    pub writes: Option<LatencySummary>,
+    /// The latency of their reads.
+    pub reads: Option<LatencySummary>,
+}
+
+/// Statistics of simulated latencies, weighted by the clients' shares.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct LatencySummary {
+    /// The median.
+    pub median_ms: f64,
+    /// The 99th percentile.
+    pub p99_ms: f64,
+    /// The mean.
+    pub mean_ms: f64,
+}
+
+/// A simulated candidate, as a flat row. Its latencies are those of reads and writes together.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ResultRow {
+    /// 1 is recommended.
+    pub rank: usize,
+    /// The strategy.
+    pub param_strategy: &'static str,
+    /// The number of replicas.
+    pub param_replicas: usize,
+    /// Their regions.
+    pub param_regions: Vec<String>,
+    /// The leader's region.
+    pub param_leader: Option<String>,
+    /// The quorum sizes, unless they are the strategy's own.
+    pub param_quorums: Option<(usize, usize, usize)>,
+    /// `total` or `per-key`.
+    pub param_order: &'static str,
+    /// The healthy mean latency by the closed forms, in ms.
+    pub predicted_mean_ms: f64,
+    /// The same after the worst loss.
+    pub predicted_after_ms: f64,
+    /// The simulated healthy mean latency.
+    pub mean_ms: f64,
+    /// The same under the worst fault.
+    pub after_ms: f64,
+    /// The healthy median latency.
+    pub p50_ms: f64,
+    /// The healthy p99 latency.
+    pub p99_ms: f64,
+    /// The bytes between regions for each operation.
+    pub far_bytes: f64,
+    /// The [`score`](crate::score()).
+    pub score: f64,
+    /// Its standard error.
+    pub error: f64,
+    /// The number of seeds.
+    pub seeds: usize,
+}
+
+const CSV_HEADER: &str = "rank,param_strategy,param_replicas,param_regions,param_leader,param_quorums,param_order,predicted_mean_ms,\
+                          predicted_after_ms,mean_ms,after_ms,p50_ms,p99_ms,far_bytes,score,error,seeds\n";
+
+impl Comparison<'_> {
+    /// The recommendation for each namespace, the default one first.
+    pub fn recommendations(&self) -> Vec<Recommendation> {
+        let etcd_namespace = Some(self.system().etcd_namespace).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_NAMESPACE.into());
+        let others = self.assignments.iter().map(|assignment| Recommendation {
+            jurisdiction_cost_ms: jurisdiction_cost_ms(&self.unconstrained, assignment),
+            ..Recommendation::new(&assignment.setting, &assignment.standing, &etcd_namespace)
+        });
+        std::iter::once(Recommendation::new(&self.setting, self.best(), &etcd_namespace)).chain(others).collect()
+    }
+
+    /// One row for each simulated candidate of the default namespace.
+    pub fn rows(&self) -> Vec<ResultRow> {
+        self.standings.iter().enumerate().map(|(index, standing)| ResultRow::new(&self.setting, index + 1, standing)).collect()
+    }
+
+    /// A table for notebooks and spreadsheets: the simulated candidates, then those that only the closed forms ranked, with empty cells.
+    pub fn csv(&self) -> String {
+        let is_simulated = |candidate: &Candidate| self.standings.iter().any(|standing| standing.ranked.candidate == *candidate);
+        let others = self.candidates.iter().filter(|ranked| !is_simulated(&ranked.candidate)).zip(self.standings.len() + 1..);
+        let others = others.map(|(ranked, rank)| ResultRow::new(&self.setting, rank, &Standing::new(ranked.clone())));
+        std::iter::once(CSV_HEADER.into()).chain(self.rows().into_iter().chain(others).map(|row| row.csv())).collect()
+    }
+}
+
+impl Recommendation {
+    pub(crate) fn new(setting: &Setting<'_>, standing: &Standing, etcd_namespace: &str) -> Self {
+        let (candidate, name) = (&standing.ranked.candidate, |place: usize| setting.places.names[place].clone());
+        let summary = |is_read: bool, place: Option<usize>| {
+            LatencySummary::of(
+                &standing.distribution(|sample| sample.is_read == is_read && place.is_none_or(|place| sample.place == place)),
+            )
+        };
+        let region = |&(place, share): &(usize, f64)| RegionLatency {
+            region: name(place),
+            share,
+            nearest_replica: name(candidate.replicas[setting.entry(&candidate.replicas, &[], place).1]),
+            writes: summary(false, Some(place)),
+            reads: summary(true, Some(place)),
+        };
+        Self {
+            namespace: setting.namespace.clone(),
+            strategy: candidate.name(),
+            regions: candidate.replicas.iter().copied().map(name).collect(),
+            leader: candidate.leader_region().map(name),
+            quorums: candidate.quorums,
+            order: order_name(candidate.order),
+            serves_etcd_api: setting.namespace == etcd_namespace,
+            critical_regions: candidate.critical_regions().into_iter().map(name).collect(),
+            jurisdiction: Some(setting.jurisdiction.clone()).filter(|jurisdiction| !jurisdiction.is_empty()),
+            jurisdiction_cost_ms: None,
+            writes: summary(false, None),
+            reads: summary(true, None),
+            by_region: setting.clients.iter().map(region).collect(),
+        }
+    }
+}
+
+impl LatencySummary {
+    fn of(distribution: &Distribution) -> Option<Self> {
+        let (median_ms, p99_ms) = (distribution.quantile_ms(0.5), distribution.quantile_ms(0.99));
+        (!distribution.is_empty()).then(|| Self { median_ms, p99_ms, mean_ms: distribution.mean_ms() })
+    }
+}
+
+impl ResultRow {
+    fn new(setting: &Setting<'_>, rank: usize, standing: &Standing) -> Self {
+        let (candidate, name) = (&standing.ranked.candidate, |place: usize| setting.places.names[place].clone());
+        Self {
+            rank,
+            param_strategy: candidate.name(),
+            param_replicas: candidate.replicas.len(),
+            param_regions: candidate.replicas.iter().copied().map(name).collect(),
+            param_leader: candidate.leader_region().map(name),
+            param_quorums: candidate.quorums,
+            param_order: order_name(candidate.order),
+            predicted_mean_ms: standing.ranked.now_ms,
+            predicted_after_ms: standing.ranked.after_ms,
+            mean_ms: standing.mean_ms(),
+            after_ms: standing.after_ms(),
+            p50_ms: standing.quantile_ms(0.5),
+            p99_ms: standing.quantile_ms(0.99),
+            far_bytes: mean_of(&standing.now, |trial| trial.far_bytes),
+            score: standing.score(),
+            error: standing.error(),
+            seeds: standing.now.len(),
+        }
+    }
+
+    fn csv(&self) -> String {
+        let number = |value: f64| if value.is_finite() { format!("{value:.3}") } else { String::new() };
+        let mut cells = vec![
+            self.rank.to_string(),
+            self.param_strategy.into(),
+            self.param_replicas.to_string(),
+            text_cell(&self.param_regions.join(" ")),
+            text_cell(self.param_leader.as_deref().unwrap_or_default()),
+            self.param_quorums.map_or(String::new(), |(prepare, accept, _)| format!("{prepare} {accept}")),
+            self.param_order.into(),
+            number(self.predicted_mean_ms),
+            number(self.predicted_after_ms),
+        ];
+        let simulated = [self.mean_ms, self.after_ms, self.p50_ms, self.p99_ms, self.far_bytes, self.score, self.error].map(number);
+        cells.extend(simulated.into_iter().chain([self.seeds.to_string()]).map(|cell| if self.seeds == 0 { String::new() } else { cell }));
+        cells.join(",") + "\n"
+    }
+}
+
+fn order_name(order: Order) -> &'static str {
+    if order == Order::Total { "total" } else { "per-key" }
+}
+
+/// A cell that a spreadsheet reads as one text. An apostrophe keeps it from being a formula, also where `;` separates the columns.
+fn text_cell(text: &str) -> String {
+    let guard =
+        |part: &str| if part.trim_start_matches([' ', '"']).starts_with(['=', '+', '-', '@']) { format!("'{part}") } else { part.into() };
+    let text = text.split(';').map(guard).collect::<Vec<_>>().join(";");
+    if text.contains([',', ';', '"']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+}

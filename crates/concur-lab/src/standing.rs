@@ -1,0 +1,88 @@
+//! A simulated candidate and the statistics of its runs.
+
+use crate::distribution::{Distribution, Sample, mean, standard_error};
+use crate::fault::Fault;
+use crate::placements::Ranked;
+use crate::setting::score;
+use crate::trial::Trial;
+
+/// A score that is worse by less than this share, or by less than [`TIE_MS`], is a tie.
+const TIE_SHARE: f64 = 0.01;
+const TIE_MS: f64 = 1.0;
+
+/// A simulated candidate.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Standing {
+    /// The candidate, with its latencies by the closed forms.
+    pub ranked: Ranked,
+    /// Its healthy runs, one for each seed.
+    pub now: Vec<Trial>,
+    /// Its runs under each fault, one for each seed.
+    pub after: Vec<(Fault, Vec<Trial>)>,
+}
+
+impl Standing {
+    pub(crate) fn new(ranked: Ranked) -> Self {
+        Self { ranked, now: Vec::new(), after: Vec::new() }
+    }
+
+    /// The [`score`](crate::score()) of each seed.
+    pub fn scores(&self) -> Vec<f64> {
+        let worst = self.worst();
+        let after = |seed: usize| worst.and_then(|(_, trials)| trials.get(seed)).map(|trial| trial.mean_ms).filter(|ms| *ms > 0.0);
+        self.now.iter().enumerate().map(|(seed, now)| score(now.mean_ms, after(seed).unwrap_or(now.mean_ms))).collect()
+    }
+
+    /// The mean score, by which candidates are ranked.
+    pub fn score(&self) -> f64 {
+        mean(&self.scores())
+    }
+
+    /// The standard error of the score.
+    pub fn error(&self) -> f64 {
+        standard_error(&self.scores())
+    }
+
+    /// The healthy mean latency in ms, over all seeds.
+    pub fn mean_ms(&self) -> f64 {
+        mean_of(&self.now, |trial| trial.mean_ms)
+    }
+
+    /// The fault with the highest mean latency, and the runs under it.
+    pub fn worst(&self) -> Option<&(Fault, Vec<Trial>)> {
+        let latency_ms = |trials: &[Trial]| mean_of(trials, |trial| trial.mean_ms);
+        self.after.iter().max_by(|(_, a), (_, b)| latency_ms(a).total_cmp(&latency_ms(b)))
+    }
+
+    /// The mean latency in ms under the worst fault. If that fault leaves no client, the healthy one.
+    pub fn after_ms(&self) -> f64 {
+        self.worst().map(|(_, trials)| mean_of(trials, |trial| trial.mean_ms)).filter(|ms| *ms > 0.0).unwrap_or_else(|| self.mean_ms())
+    }
+
+    /// A quantile of the healthy latency in ms, with each region counted by its share of clients.
+    pub fn quantile_ms(&self, share: f64) -> f64 {
+        if self.now.iter().all(|trial| trial.samples.is_empty()) {
+            let latencies_ms = self.now.iter().flat_map(|trial| &trial.latencies_ms);
+            let samples: Vec<Sample> =
+                latencies_ms.map(|&latency_ms| Sample { latency_ms, weight: 1.0, place: 0, is_read: false }).collect();
+            return Distribution::new(&samples).quantile_ms(share);
+        }
+        self.distribution(|_| true).quantile_ms(share)
+    }
+
+    /// The distribution of some of the healthy samples.
+    pub(crate) fn distribution(&self, keep: impl Fn(&Sample) -> bool) -> Distribution {
+        Distribution::new(self.now.iter().flat_map(|trial| &trial.samples).filter(|sample| keep(sample)))
+    }
+
+    /// Whether it is worse than another one by no more than a standard error or a tie, over the seeds that both ran with.
+    pub(crate) fn is_as_good_as(&self, other: &Self) -> bool {
+        let differences: Vec<f64> = self.scores().iter().zip(other.scores()).map(|(own, other)| own - other).collect();
+        mean(&differences) <= standard_error(&differences).max(other.score() * TIE_SHARE).max(TIE_MS)
+    }
+}
+
+/// The mean of one figure over several runs.
+pub(crate) fn mean_of(trials: &[Trial], figure: impl Fn(&Trial) -> f64) -> f64 {
+    mean(&trials.iter().map(figure).collect::<Vec<_>>())
+}

@@ -1,0 +1,295 @@
+//! The verdict in sentences: warnings, what to run and where, the latencies, the price, the runner-up, and the crossovers.
+
+use crate::comparison::Comparison;
+use crate::curve::{Axis, Crossover};
+use crate::placements::ranked;
+use crate::result::{LatencySummary, Recommendation, SearchResult};
+use crate::setting::{DEFAULT_NAMESPACE, Setting};
+use crate::standing::Standing;
+use crate::text::{approximate, counted, list, ms, percent, time, time_difference};
+use concur::regions::{self, CloudRegion};
+use concur::{Api, Candidates, Order, RoundTripSource, RoundTrips, Scenario, System};
+
+/// The most regions that a sentence lists as estimated.
+const ESTIMATES_LISTED_MAX: usize = 4;
+
+impl Comparison<'_> {
+    /// The owned summary, which implements `Serialize`.
+    pub fn result(&self) -> SearchResult {
+        let recommendations = self.recommendations();
+        SearchResult {
+            verdict: self.sentences(&recommendations),
+            recommendations,
+            crossovers: self.flips.clone(),
+            rows: self.rows(),
+            candidates: self.seen,
+            close: self.close,
+            system_toml: self.system_toml(),
+        }
+    }
+
+    /// The answer, one topic in each string. Anything that defeats the scenario's purpose comes first.
+    pub fn verdict(&self) -> Vec<String> {
+        self.sentences(&self.recommendations())
+    }
+
+    fn sentences(&self, recommendations: &[Recommendation]) -> Vec<String> {
+        let others = self.assignments.iter().map(|assignment| (&assignment.setting, &assignment.standing));
+        let groups = std::iter::once((&self.setting, self.best())).chain(others).zip(recommendations);
+        let mut verdict: Vec<String> =
+            groups.flat_map(|((setting, standing), recommendation)| warnings(setting, standing, recommendation)).collect();
+        verdict.push(self.what_to_run());
+        verdict.push(self.what_clients_get(&recommendations[0]));
+        if self.best().ranked.candidate.order == Order::PerKey {
+            verdict.push(
+                "It orders writes per key: there are no watches, no history and no common revision, and only the native API serves it."
+                    .into(),
+            );
+        }
+        for (assignment, recommendation) in self.assignments.iter().zip(&recommendations[1..]) {
+            verdict.push(namespace_sentence(&assignment.setting, &assignment.standing, recommendation));
+        }
+        verdict.extend(self.cost_of_reserved_regions());
+        verdict.extend(self.runner_up());
+        verdict.extend(self.best_for_etcd_api());
+        verdict.extend(self.crossover_sentence());
+        verdict.extend(self.round_trip_sources());
+        verdict
+    }
+
+    fn what_to_run(&self) -> String {
+        let candidate = &self.best().ranked.candidate;
+        let tolerated = match candidate.quorum_system().tolerates() {
+            0 => "It tolerates no failed replica.".into(),
+            count if candidate.critical_regions().is_empty() => {
+                format!("It survives the loss of any one region, or of any {}.", counted(count, "replicas"))
+            }
+            count => format!("It tolerates {}.", counted(count, "failed replicas")),
+        };
+        format!("Run {}. {}", system_phrase(&self.setting, self.best()), tolerated.replace(", or of any 1 replica", ""))
+    }
+
+    fn what_clients_get(&self, recommendation: &Recommendation) -> String {
+        let mut text = capitalized(&latency_phrase(recommendation)) + ".";
+        let medians =
+            recommendation.by_region.iter().filter_map(|region| Some((region.writes.or(region.reads)?.median_ms, &region.region)));
+        if let Some((median_ms, region)) = medians.max_by(|a, b| a.0.total_cmp(&b.0)).filter(|_| recommendation.by_region.len() > 1) {
+            text += &format!(" The slowest region is {region}, with a median of {}.", time(median_ms));
+        }
+        if let Some((fault, _)) = self.best().worst().filter(|(_, trials)| trials.iter().any(|trial| trial.mean_ms > 0.0)) {
+            let (before, after) = (time(self.best().mean_ms()), time(self.best().after_ms()));
+            text +=
+                &format!(" When {}, the mean of the remaining clients is {after} instead of {before}.", fault.says(&self.setting.places));
+        }
+        text
+    }
+
+    /// The best system if all clients use the etcd API, unless the added namespace is as good.
+    fn best_for_etcd_api(&self) -> Option<String> {
+        let added = &self.assignments.iter().find(|assignment| assignment.is_added)?.standing;
+        let best = self.standings.iter().find(|standing| standing.ranked.candidate.order == Order::Total)?;
+        let is_better = best.ranked.candidate != added.ranked.candidate && !added.is_as_good_as(best);
+        (self.setting.workload.api.is_none() && is_better).then(|| {
+            let best = if self.second().is_some_and(|second| std::ptr::eq(second, best)) {
+                "the runner-up".into()
+            } else {
+                self.alternative(best)
+            };
+            format!("If all clients use the etcd API (`api = \"etcd\"` under `[workload]`), the best choice is {best}.")
+        })
+    }
+
+    fn cost_of_reserved_regions(&self) -> Option<String> {
+        self.setting.required.iter().any(|count| *count > 0).then_some(())?;
+        let cost_ms = self.candidates.first()?.now_ms - ranked(&self.unconstrained).0.first()?.now_ms;
+        (cost_ms >= 0.5).then(|| {
+            format!(
+                "Every member votes in the default namespace, so the members that other namespaces need add {} to its mean.",
+                time(cost_ms.round())
+            )
+        })
+    }
+
+    fn runner_up(&self) -> Option<String> {
+        let second = self.second()?;
+        let tie = if second.is_as_good_as(self.best()) { " It is about as fast, and more complex to operate." } else { "" };
+        Some(format!("The runner-up is {}.{tie}", self.alternative(second)))
+    }
+
+    fn alternative(&self, standing: &Standing) -> String {
+        format!("{}: {}", system_phrase(&self.setting, standing), latency_phrase(&Recommendation::new(&self.setting, standing, "")))
+    }
+
+    fn crossover_sentence(&self) -> Option<String> {
+        let title = |index: usize| self.standings[index].ranked.candidate.strategy.0.traits.title;
+        let is_varied = |index: &usize| self.curves.iter().flat_map(|curve| &curve.lines).any(|(varied, _)| varied == index);
+        let (others, left_out): (Vec<usize>, Vec<usize>) = self.contenders().into_iter().skip(1).partition(is_varied);
+        if others.is_empty() {
+            return None;
+        }
+        let advantage = |crossover: &Crossover| format!("the lower {} {}", crossover.measure.name(), self.condition(crossover));
+        let sentence = |&other: &usize| {
+            let advantages = list(self.flips.iter().filter(|crossover| crossover.place == other).map(advantage), "and");
+            (!advantages.is_empty()).then(|| format!("{} has {advantages}.", title(other)))
+        };
+        let mut sentences: Vec<String> = others.iter().filter_map(sentence).collect();
+        if sentences.is_empty() {
+            let others = list(others.into_iter().map(title), "or");
+            sentences.push(format!("No crossover with {others} was confirmed at other conflict rates, shares of reads or loads."));
+        }
+        if !left_out.is_empty() {
+            sentences.push(format!(
+                "Crossovers with {} were not searched: that would take too long.",
+                list(left_out.into_iter().map(title), "or")
+            ));
+        }
+        Some(sentences.join(" "))
+    }
+
+    fn condition(&self, crossover: &Crossover) -> String {
+        let (workload, side) = (&self.setting.workload, if crossover.above { "above" } else { "below" });
+        match (crossover.axis, workload.rate) {
+            (Axis::Conflicts, _) => format!("{side} a conflict rate of {}", percent(crossover.at)),
+            (Axis::Reads, _) => format!("{side} {} reads", percent(crossover.at)),
+            (Axis::Load, None) => format!("{side} {} clients", approximate((crossover.at * workload.clients as f64).round())),
+            (Axis::Load, Some(rate)) => format!("{side} {} operations a second", approximate(crossover.at * rate)),
+        }
+    }
+
+    /// The date of the measured round trips and the error of the estimated ones, unless the file gives them all.
+    pub(crate) fn round_trip_sources(&self) -> Option<String> {
+        let places = &self.setting.places;
+        let sources = places.sources(&self.setting.scenario.system.links);
+        let mut kinds: Vec<RoundTripSource> = sources.iter().map(|(.., source)| *source).collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        kinds.iter().find(|kind| **kind != RoundTripSource::Given)?;
+        let describe = |&kind: &RoundTripSource| {
+            // The regions all of whose round trips are of this kind.
+            let is_affected = |place: &usize| sources.iter().all(|(from, _, source)| from != place || *source == kind);
+            let affected: Vec<usize> = (0..places.names.len()).filter(is_affected).collect();
+            let names_regions = matches!(kind, RoundTripSource::Estimated { .. })
+                && kinds.len() > 1
+                && (1..=ESTIMATES_LISTED_MAX).contains(&affected.len());
+            if names_regions { format!("{kind} for {}", places.list(&affected, "and")) } else { kind.to_string() }
+        };
+        Some(format!("Round trips were {}; `--topology` takes your own.", list(kinds.iter().map(describe), "or")))
+    }
+}
+
+/// "EPaxos in virginia, oregon and ireland".
+fn system_phrase(setting: &Setting<'_>, standing: &Standing) -> String {
+    let candidate = &standing.ranked.candidate;
+    format!("{} {}", candidate.strategy.0.traits.title, setting.placement(candidate))
+}
+
+/// "writes take 75 ms (median) and 188 ms (p99)".
+fn latency_phrase(recommendation: &Recommendation) -> String {
+    let phrase = |(kind, summary): (&str, Option<LatencySummary>)| {
+        summary.map(|summary| format!("{kind} take {} (median) and {} (p99)", time(summary.median_ms), time(summary.p99_ms)))
+    };
+    let phrases: Vec<String> =
+        [("writes", recommendation.writes), ("reads", recommendation.reads)].into_iter().filter_map(phrase).collect();
+    if phrases.is_empty() { "no operation was answered in the simulation".into() } else { phrases.join("; ") }
+}
+
+fn capitalized(text: &str) -> String {
+    text.char_indices().map(|(index, letter)| if index == 0 { letter.to_ascii_uppercase() } else { letter }).collect()
+}
+
+fn namespace_sentence(setting: &Setting<'_>, standing: &Standing, recommendation: &Recommendation) -> String {
+    let (name, system, latencies) = (&recommendation.namespace, system_phrase(setting, standing), latency_phrase(recommendation));
+    let mut text = match recommendation.serves_etcd_api {
+        true => format!("Clients of the etcd API, `concur put` among them, get the namespace `{name}`, with {system}: {latencies}."),
+        false => format!("For `{name}`, run {system}: {latencies}."),
+    };
+    if standing.ranked.candidate.order == Order::PerKey {
+        text += " It orders writes per key, without watches, history or a common revision.";
+    }
+    if let Some(jurisdiction) = &recommendation.jurisdiction {
+        let cost = recommendation.jurisdiction_cost_ms.map(|cost_ms| format!(", which adds {} to its mean", time(cost_ms.round())));
+        text += &format!(" Its data stays in the jurisdiction {jurisdiction}{}.", cost.unwrap_or_default());
+    }
+    text
+}
+
+/// The ways in which a namespace's recommendation defeats the scenario's purpose.
+fn warnings(setting: &Setting<'_>, standing: &Standing, recommendation: &Recommendation) -> Vec<String> {
+    let candidate = &standing.ranked.candidate;
+    let subject = if setting.namespace == DEFAULT_NAMESPACE { "the system".into() } else { format!("`{}`", setting.namespace) };
+    let mut warnings = Vec::new();
+    let critical = candidate.critical_regions();
+    if !critical.is_empty() {
+        warnings.push(format!("Losing {} stops {subject}: {}", setting.places.list(&critical, "or"), cause_and_remedy(setting, standing)));
+    }
+    for lost in setting.losses.iter().filter(|lost| !candidate.survives(lost) && !lost.iter().any(|region| critical.contains(region))) {
+        warnings.push(format!("Losing {} together stops {subject}.", setting.places.list(lost, "and")));
+    }
+    if let Some(goal_ms) = setting.goals.write_latency.map(ms) {
+        let (idle_ms, missed) =
+            (setting.slowest_write_ms(candidate), format!("{} misses the write latency of {}", capitalized(&subject), time(goal_ms)));
+        match recommendation.writes {
+            _ if idle_ms > goal_ms => warnings.push(format!("{missed}: with these members, its slowest region needs {}.", time(idle_ms))),
+            Some(writes) if writes.p99_ms > goal_ms => {
+                warnings.push(format!("{missed} under this workload: its p99 is {}.", time(writes.p99_ms)))
+            }
+            _ => {}
+        }
+    }
+    let timeout_ms = ms(setting.scenario.system.timeouts.request);
+    if standing.quantile_ms(0.99) > timeout_ms {
+        warnings.push(format!("This workload overloads {subject}: its p99 exceeds the request timeout of {}.", time(timeout_ms)));
+    }
+    if setting.workload.api == Some(Api::Etcd) && !recommendation.serves_etcd_api {
+        warnings.push(format!(
+            "Clients of the etcd API cannot reach `{}`: that API serves one namespace, and it is another.",
+            setting.namespace
+        ));
+    }
+    warnings
+}
+
+fn cause_and_remedy(setting: &Setting<'_>, standing: &Standing) -> String {
+    match standing.ranked.candidate.regions()[..] {
+        [_] => "all its replicas are there. Surviving the loss of a region takes three regions; add them under `[candidates]`.".into(),
+        [a, b] => {
+            let remedy =
+                third_region(setting, standing, [a, b]).map_or("Add a third region under `[candidates]`.".into(), |(region, cost_ms)| {
+                    format!(
+                        "With a voter in a third region, {region}, it would survive the loss of any one, at {} on the mean.",
+                        time_difference(cost_ms)
+                    )
+                });
+            format!("two regions cannot survive the loss of either. {remedy}")
+        }
+        _ => "the other replicas are no quorum. `regions_lost = 1` under `[goals]` rules that out.".into(),
+    }
+}
+
+/// The best third region of the same provider and jurisdiction, and by how many ms it changes the mean latency.
+fn third_region(setting: &Setting<'_>, standing: &Standing, used: [usize; 2]) -> Option<(&'static str, f64)> {
+    let (names, candidate, links) = (&setting.places.names, &standing.ranked.candidate, &setting.scenario.system.links);
+    let [first, second] = [regions::find(&names[used[0]])?, regions::find(&names[used[1]])?];
+    // Sovereign clouds need accounts of their own.
+    let is_separate = |region: &CloudRegion| ["cn-", "us-gov-", "eusc-"].iter().any(|prefix| region.id.starts_with(prefix));
+    let is_allowed = |region: &&CloudRegion| {
+        let is_lawful = setting.jurisdiction.is_empty() || region.is_in(&setting.jurisdiction);
+        region.provider == first.provider && ![first, second].contains(region) && is_lawful && !is_separate(region)
+    };
+    let evaluate = |third: &'static CloudRegion| {
+        let regions = [first.id, second.id, third.id].map(String::from).to_vec();
+        let scenario = Scenario {
+            system: System { links: links.clone(), ..System::default() },
+            clients: setting.clients.iter().map(|&(place, share)| (names[place].clone(), share)).collect(),
+            candidates: Candidates { regions, replicas: vec![3], strategies: vec![candidate.strategy], order: Some(candidate.order) },
+            workload: setting.workload.clone(),
+            ..Scenario::default()
+        };
+        let best = ranked(&Setting::new(&scenario).ok()?).0.into_iter().next()?;
+        let is_estimate = matches!(RoundTrips::new(links).between(first.id, third.id)?.source, RoundTripSource::Estimated { .. });
+        Some((is_estimate, best, third.id))
+    };
+    let options = regions::all().iter().filter(is_allowed).filter_map(evaluate);
+    let (_, best, id) = options.min_by(|a, b| a.0.cmp(&b.0).then(a.1.score().total_cmp(&b.1.score())))?;
+    Some((id, best.now_ms - standing.ranked.now_ms))
+}

@@ -1,0 +1,148 @@
+//! Properties of the recommendation, over generated scenarios.
+
+use concur::{Order, Scenario, System, regions};
+use concur_core::Rng;
+use concur_lab::{Comparison, Search, SearchError};
+use std::fmt::Write;
+
+const SCENARIOS: u64 = 200;
+
+/// Two spellings of each region.
+const REGIONS: [[&str; 2]; 10] = [
+    ["virginia", "US East (N. Virginia)"],
+    ["oregon", "us-west-2"],
+    ["ohio", "US_EAST_2"],
+    ["frankfurt", "eu-central-1"],
+    ["ireland", "Dublin"],
+    ["eu-north-1", "Stockholm"],
+    ["westeurope", "West Europe"],
+    ["tokyo", "ap-northeast-1"],
+    ["seoul", "aws:ap-northeast-2"],
+    ["sao-paulo", "São Paulo"],
+];
+
+/// The scenario of a seed. With `respelt`, the same one with other names, and its regions in the opposite order.
+fn generate(seed: u64, respelt: bool) -> String {
+    let mut rng = Rng::new(seed);
+    let mut pick = |count: usize| rng.below(count as u64) as usize;
+    let mut pool: Vec<usize> = (0..REGIONS.len()).collect();
+    let regions: Vec<usize> = (0..[1, 2, 3, 3, 4, 4, 5, 6][pick(8)]).map(|_| pool.swap_remove(pick(pool.len()))).collect();
+    let name = |region: usize| format!("{:?}", REGIONS[region][usize::from(respelt)]);
+    let table = |lines: Vec<String>| if respelt { lines.into_iter().rev().collect::<String>() } else { lines.concat() };
+    let mut text = String::from("[system]\ncluster_token = \"kept\"\n[limits]\nquota_bytes = 12345678\n[clients]\n");
+    text += &table(regions.iter().map(|region| format!("{} = {}\n", name(*region), [1, 1, 2, 5, 20][pick(5)])).collect());
+    let extra =
+        ["", "", "reads = 0.5\n", "conflicts = 0.2\n", "api = \"etcd\"\n", "needs = \"watch\"\n", "reads = 0.8\nlevel = \"bounded=2s\"\n"];
+    write!(text, "[workload]\nclients = {}\n{}", 1 + pick(8), extra[pick(extra.len())]).unwrap();
+    let strategies = ["\"raft\"", "\"raft\"", "\"epaxos\"", "\"raft\", \"epaxos\"", "\"multipaxos\"", "\"mencius\"", "\"fastpaxos\""];
+    write!(text, "[candidates]\nstrategies = [{}]\nreplicas = {}\n", strategies[pick(strategies.len())], [3, 3, 3, 5][pick(4)]).unwrap();
+    match pick(6) {
+        0 => text += "[goals]\nregions_lost = 1\n",
+        1 => write!(text, "[goals]\nwrite_latency = \"{} ms\"\n", 50 + pick(300)).unwrap(),
+        2 => write!(text, "[[failure]]\nlose = [{}]\n", name(regions[0])).unwrap(),
+        _ => {}
+    }
+    match pick(6) {
+        0 => text += "[[namespace]]\nname = \"customers\"\njurisdiction = \"EU\"\n",
+        1 => write!(text, "[[namespace]]\nname = \"carts\"\n[namespace.clients]\n{} = 1\n", name(regions[regions.len() - 1])).unwrap(),
+        _ => {}
+    }
+    text
+}
+
+fn search(scenario: &Scenario) -> Result<Comparison<'_>, SearchError> {
+    Search::new(scenario)?.seeds(1).crossovers(false).threads(1).run()
+}
+
+fn identities<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut identities: Vec<&str> = names.into_iter().map(regions::identity).collect();
+    identities.sort_unstable();
+    identities
+}
+
+fn check_constraints(scenario: &Scenario, system: &System) {
+    let report = system.validate().unwrap();
+    assert!(
+        report.warnings.iter().all(|warning| !["C030", "C032", "C035", "C041", "C053"].contains(&warning.code)),
+        "{:?}",
+        report.warnings
+    );
+    assert_eq!((&system.goals, &system.limits, &*system.cluster_token), (&scenario.system.goals, &scenario.system.limits, "kept"));
+    assert!(!scenario.workload.needs_total_order() || system.order == Order::Total);
+    assert!(scenario.candidates.strategies.contains(&system.decision_making));
+    for lost in scenario.fears.iter().flat_map(|failure| failure.regions()) {
+        assert!(!report.prediction.regions_needed.contains(lost));
+    }
+    for stated in &scenario.system.namespaces {
+        let kept = system.namespaces.iter().find(|namespace| namespace.name == stated.name).unwrap();
+        assert_eq!(kept.jurisdiction, stated.jurisdiction);
+        let mut voters = system.members.iter().filter(|member| kept.members.is_empty() || kept.members.contains(&member.name));
+        assert!(stated.jurisdiction.is_empty() || voters.all(|member| regions::find(&member.region).unwrap().is_in("EU")));
+    }
+}
+
+fn check_loss_sentences(verdict: &[String], system: &System) {
+    let needed = system.predict().regions_needed;
+    let stated = verdict.iter().find_map(|sentence| Some(sentence.strip_prefix("Losing ")?.split_once(" stops the system")?.0));
+    let stated = stated.into_iter().flat_map(|names| names.split(" or ")).flat_map(|names| names.split(", "));
+    assert_eq!(identities(stated), identities(needed.iter().map(String::as_str)));
+    assert_eq!(verdict.iter().any(|sentence| sentence.contains("It survives the loss of any one region")), needed.is_empty());
+    assert!(needed.is_empty() || verdict[0].starts_with("Losing "));
+}
+
+/// The share of clients whose operations are faster than a quantile is that quantile, by the file's own weights.
+fn check_weights(scenario: &Scenario, comparison: &Comparison<'_>) {
+    let (trial, total) = (&comparison.best().now[0], scenario.clients.iter().map(|(_, weight)| weight).sum::<f64>());
+    let weight_of = |keep: &dyn Fn(&concur_lab::Sample) -> bool| trial.samples.iter().filter(|s| keep(s)).map(|s| s.weight).sum::<f64>();
+    for (region, weight) in &scenario.clients {
+        let place = comparison.setting().places.find(region).unwrap();
+        assert!((weight_of(&|sample| sample.place == place) - weight / total).abs() < 1e-9, "{region}");
+    }
+    let row = &comparison.rows()[0];
+    for (share, reported_ms) in [(0.5, row.p50_ms), (0.99, row.p99_ms)] {
+        assert!(weight_of(&|sample| sample.latency_ms < reported_ms) <= share + 1e-6);
+        assert!(weight_of(&|sample| sample.latency_ms <= reported_ms) >= share - 1e-6);
+    }
+}
+
+/// Returns whether the scenario has a recommendation.
+fn check(seed: u64) -> bool {
+    let [scenario, respelt] = [false, true].map(|respelt| Scenario::from_toml(&generate(seed, respelt)).unwrap());
+    let (comparison, other) = match (search(&scenario), search(&respelt)) {
+        (Ok(comparison), Ok(other)) => (comparison, other),
+        (Err(SearchError::Invalid(invalid)), Err(SearchError::Invalid(_))) => {
+            assert_eq!(invalid.findings[0].code, "C082", "{invalid}");
+            return false;
+        }
+        (one, other) => panic!("{:?} and {:?}", one.err(), other.err()),
+    };
+    let result = comparison.result();
+    let system = System::from_toml(&result.system_toml).unwrap();
+    assert_eq!(system, comparison.system());
+    assert_eq!(Scenario::from_toml(&result.system_toml).unwrap().workload, scenario.workload);
+    check_constraints(&scenario, &system);
+    check_loss_sentences(&result.verdict, &system);
+    check_weights(&scenario, &comparison);
+    assert_eq!(comparison.standings, other.standings);
+    for (one, other) in result.recommendations.iter().zip(other.recommendations()) {
+        assert_eq!((one.strategy, one.writes, one.reads), (other.strategy, other.writes, other.reads));
+        assert_eq!(identities(one.regions.iter().map(String::as_str)), identities(other.regions.iter().map(String::as_str)));
+    }
+    true
+}
+
+fn check_seeds(seeds: impl Iterator<Item = u64>) {
+    let check = |seed: u64| std::panic::catch_unwind(|| check(seed)).unwrap_or_else(|_| panic!("seed {seed}:\n{}", generate(seed, false)));
+    let answered: Vec<bool> = seeds.map(check).collect();
+    assert!(answered.iter().filter(|answered| **answered).count() * 4 > answered.len() * 3, "too many scenarios were refused");
+}
+
+#[test]
+fn recommendations_hold_for_even_seeds() {
+    check_seeds((0..SCENARIOS).step_by(2));
+}
+
+#[test]
+fn recommendations_hold_for_odd_seeds() {
+    check_seeds((1..SCENARIOS).step_by(2));
+}

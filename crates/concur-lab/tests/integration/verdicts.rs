@@ -1,0 +1,172 @@
+//! What the verdict says about ordinary scenarios, and what the lab refuses.
+
+use concur::{Order, Scenario, System};
+use concur_lab::{Search, SearchError, SearchResult, add_topology};
+use concur_sim::latency::Topology;
+use concur_viz::Picture;
+
+const RAFT: &str = "candidates = { strategies = [\"raft\"], replicas = [3] }\n";
+const THREE: &str = "clients = { virginia = 1, ireland = 1, oregon = 1 }\n";
+
+fn try_search(scenario: &Scenario) -> Result<SearchResult, SearchError> {
+    Ok(Search::new(scenario)?.seeds(1).crossovers(false).run()?.result())
+}
+
+fn search(text: &str) -> SearchResult {
+    try_search(&Scenario::from_toml(text).unwrap()).unwrap()
+}
+
+fn refusal(text: &str) -> String {
+    try_search(&Scenario::from_toml(text).unwrap()).unwrap_err().to_string()
+}
+
+fn write_median_ms(text: &str) -> f64 {
+    search(text).recommendations[0].writes.unwrap().median_ms
+}
+
+#[test]
+fn two_regions_are_warned_of_first_with_a_third_that_helps() {
+    let verdict = search(&format!("{RAFT}clients = {{ eu-central-1 = 2, us-east-1 = 1 }}")).verdict;
+    assert!(verdict[0].starts_with("Losing eu-central-1 stops the system") && verdict[0].contains("third region, eu-"), "{verdict:#?}");
+    assert!(verdict[1].starts_with("Run Raft in eu-central-1 (2 replicas) and us-east-1, led from eu-central-1."), "{verdict:#?}");
+}
+
+#[test]
+fn median_is_that_of_the_median_client() {
+    let regions = "candidates = { regions = [\"virginia\", \"ohio\", \"montreal\"], strategies = \"raft\", replicas = 3 }\n";
+    assert!(write_median_ms(&format!("{regions}clients = {{ virginia = 2, sydney = 3 }}")) > 150.0);
+    assert!(write_median_ms(&format!("{regions}clients = {{ virginia = 3, sydney = 2 }}")) < 30.0);
+}
+
+#[test]
+fn etcd_clients_get_a_named_strategy_and_a_preferred_leader() {
+    let result = search(&format!("{THREE}candidates = {{ strategies = \"epaxos\", replicas = 3 }}"));
+    let (system, etcd) = (System::from_toml(&result.system_toml).unwrap(), &result.recommendations[1]);
+    assert_eq!((system.order, &*system.etcd_namespace, etcd.strategy, etcd.serves_etcd_api), (Order::PerKey, "etcd", "raft", true));
+    assert_eq!(etcd.leader.as_ref(), system.lead.first());
+    assert!(result.verdict.iter().any(|sentence| sentence.contains("the namespace `etcd`, with Raft")), "{:#?}", result.verdict);
+    for need in ["api = \"etcd\"", "needs = [\"watch\"]"] {
+        let result =
+            search(&format!("{THREE}workload = {{ {need} }}\ncandidates = {{ strategies = [\"epaxos\", \"raft\"], replicas = 3 }}"));
+        assert!(matches!(&result.recommendations[..], [only] if only.order == "total" && only.serves_etcd_api));
+    }
+}
+
+#[test]
+fn each_namespace_gets_its_own_consensus_within_its_jurisdiction() {
+    let result = search(
+        r#"
+        clients = { virginia = 5, oregon = 3, frankfurt = 1 }
+        candidates = { regions = ["virginia", "oregon", "frankfurt", "ireland", "paris"], strategies = ["raft", "epaxos"] }
+        members = [{ name = "fra", region = "eu-central-1", peer = "127.0.0.1:2380" }]
+        [[namespace]]
+        name = "customers"
+        jurisdiction = "EU"
+        [[namespace]]
+        name = "carts"
+        workload = { api = "native" }
+        [[namespace]]
+        name = "stock"
+        workload = { conflicts = "80 %" }
+        "#,
+    );
+    let of = |name: &str| result.recommendations.iter().find(|recommendation| recommendation.namespace == name).unwrap();
+    let mut regions = of("customers").regions.clone();
+    regions.sort();
+    assert_eq!(regions, ["eu-central-1", "ireland", "paris"]);
+    assert!(of("customers").jurisdiction_cost_ms.unwrap() > 20.0);
+    assert_eq!((of("carts").strategy, of("carts").order, of("stock").strategy), ("epaxos", "per-key", "raft"));
+    let system = System::from_toml(&result.system_toml).unwrap();
+    assert!(system.members.iter().any(|member| member.name == "fra" && member.peer == "127.0.0.1:2380"));
+    assert_eq!(Scenario::from_toml(&result.system_toml).unwrap().namespaces.len(), 2);
+    assert_eq!(serde_json::to_value(&result).unwrap()["recommendations"][0]["namespace"], "default");
+}
+
+#[test]
+fn unreachable_goal_gets_the_best_reachable_figure() {
+    let with_goal = |ms: &str| format!("{THREE}{RAFT}goals = {{ write_latency = \"{ms} ms\" }}");
+    let text = refusal(&with_goal("10"));
+    let best: u32 = text.split_once("the best reachable is ").unwrap().1.split_once(' ').unwrap().0.parse().unwrap();
+    assert!(System::from_toml(&search(&with_goal(&best.to_string())).system_toml).unwrap().validate().unwrap().warnings.is_empty());
+    assert!(refusal(&with_goal(&(best - 1).to_string())).contains("C082"));
+    assert!(refusal(&format!("{THREE}goals = {{ regions_lost = 2 }}")).contains("the best reachable is 1"));
+    assert!(refusal("clients = { ohio = 1 }\nnamespace = [{ name = \"a\", jurisdiction = \"EU\" }]").contains("`eu-central-1`"));
+}
+
+#[test]
+fn overload_and_oversized_scenarios_are_refused_with_their_limit() {
+    assert!(refusal(&format!("{THREE}{RAFT}workload = {{ rate = 1000000000 }}")).contains("no candidate carries more than about"));
+    let slow = "link = [{ bandwidth = \"1 kbit/s\" }]\nworkload = { clients = 1000000, value_bytes = \"1 MiB\" }";
+    assert!(refusal(&format!("{THREE}{RAFT}{slow}")).contains("no candidate carries more than about"));
+    let clients = |count: usize| concur::regions::all()[..count].iter().map(|region| format!("{} = 1\n", region.id)).collect::<String>();
+    assert!(refusal(&format!("[clients]\n{}", clients(41))).contains("the limit is 40"));
+    assert!(refusal(&format!("[candidates]\nreplicas = 9\n[clients]\n{}", clients(30))).contains("the limit is 400,000"));
+    assert!(refusal("[clients]\n\"a\\u001B[2J\" = 1").contains("C017"));
+    assert!(refusal("[clients]\nvirginia = 1\nfrankfrut = 1").contains("did you mean `frankfurt`?"));
+}
+
+#[test]
+fn bandwidth_bounds_the_rate_and_adds_to_the_latency() {
+    // 100 Mbit/s carry 125 values of 100 kB a second.
+    let scenario =
+        |rate: u32| format!("{THREE}{RAFT}link = [{{ bandwidth = \"100 Mbit/s\" }}]\nworkload = {{ rate = {rate}, value_bytes = 100000 }}");
+    let text = refusal(&scenario(1_000));
+    let capacity: f64 = text.split_once("more than about ").unwrap().1.split_once(' ').unwrap().0.parse().unwrap();
+    assert!((90.0..=260.0).contains(&capacity), "{text}");
+    assert!(write_median_ms(&scenario(20)) > write_median_ms(&format!("{THREE}{RAFT}workload = {{ rate = 20 }}")) + 8.0);
+}
+
+#[test]
+fn conflicting_clients_slow_a_leaderless_protocol() {
+    let p99_ms = |workload: &str| {
+        let text = format!("{THREE}candidates = {{ strategies = \"epaxos\", replicas = 3 }}\nworkload = {{ {workload} }}");
+        search(&text).recommendations[0].writes.unwrap().p99_ms
+    };
+    assert!(p99_ms("conflicting_clients = \"50 %\"") > 1.3 * p99_ms(""));
+}
+
+#[test]
+fn all_six_read_levels_are_simulated() {
+    let levels = [("strong", false), ("bounded=1ms", false), ("bounded=2s", true), ("causal", true), ("monotonic", true)];
+    for (level, is_local) in levels.into_iter().chain([("read-your-writes", true), ("eventual", true)]) {
+        let reads = search(&format!("{THREE}{RAFT}workload = {{ reads = 0.5, level = \"{level}\" }}")).recommendations[0].reads.unwrap();
+        assert_eq!(reads.median_ms < 5.0, is_local, "{level}: {reads:?}");
+    }
+}
+
+#[test]
+fn own_round_trips_replace_the_catalog_and_estimates_are_marked() {
+    let mut scenario =
+        Scenario::from_toml(&format!("{RAFT}clients = {{ Frankfurt = 1, eu-central-1 = 1, seoul = 1, basement = 1 }}")).unwrap();
+    add_topology(&mut scenario, &Topology::parse("site,frankfurt,Seoul,Basement\nfrankfurt,0,8,4\nSeoul,12,0,6\nBasement,4,6,0").unwrap());
+    let result = try_search(&scenario).unwrap();
+    let shares: Vec<f64> = result.recommendations[0].by_region.iter().map(|region| region.share).collect();
+    assert_eq!(shares, [0.5, 0.25, 0.25]);
+    assert!(result.recommendations[0].writes.unwrap().p99_ms < 20.0 && !result.verdict.concat().contains("Round trips"));
+    System::from_toml(&result.system_toml).unwrap();
+    let sources = search(&format!("{RAFT}clients = {{ frankfurt = 1, tokyo = 1, seoul = 1 }}")).verdict.pop().unwrap();
+    assert!(sources.contains("measured in June 2020") && sources.contains("%) for seoul"), "{sources}");
+}
+
+#[test]
+fn table_has_every_candidate_and_no_formula() {
+    let scenario =
+        Scenario::from_toml("clients = { \"=1+1\" = 1 }\ncandidates = { strategies = [\"raft\", \"multipaxos\"], replicas = 3 }").unwrap();
+    let csv = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().csv();
+    let [_, simulated, ranked] = csv.lines().collect::<Vec<_>>()[..] else { panic!("{csv}") };
+    assert!(simulated.starts_with("1,raft,3,'=1+1") && ranked.starts_with("2,multipaxos,") && ranked.ends_with(",,,,,,,,"), "{csv}");
+}
+
+#[test]
+fn pictures_agree_with_the_verdict_and_with_each_other() {
+    let scenario = Scenario::from_toml(&format!("{THREE}{RAFT}failure = [{{ lose = \"virginia\" }}]")).unwrap();
+    let comparison = Search::new(&scenario).unwrap().seeds(1).run().unwrap();
+    let latencies = comparison.verdict()[1].strip_prefix("Writes take ").unwrap().split_once(". ").unwrap().0.to_owned();
+    assert!(comparison.tail().answer().contains(&latencies), "{latencies}: {}", comparison.tail().answer());
+    let (fault, losses) = (comparison.fault().unwrap(), comparison.losses());
+    let pause_ms = losses.losses.iter().find(|loss| loss.name == "virginia").unwrap().outcomes[0].pause_ms;
+    assert!(pause_ms > 0.0 && pause_ms == fault.pause_s(&fault.lines[0]) * 1e3);
+    let lanes = comparison.lanes().unwrap().answer();
+    assert!(lanes.contains("messages in a row"), "{lanes}");
+    assert!(comparison.knee().answer().starts_with("Load doubles the median latency at"));
+}

@@ -1,0 +1,130 @@
+//! The lab's recommendations on real processes, which `--distance` puts as far apart as their regions.
+
+use crate::{cluster, concur};
+use concur::{RoundTrips, System};
+use concur_client::{Options, Store};
+use concur_proto::etcd::etcdserverpb::PutRequest;
+use concur_testkit::{Cluster, CommandExt, kv_client};
+use serde_json::Value;
+use std::time::{Duration, Instant};
+
+/// The largest difference between the predicted and the measured median, as a share of the prediction.
+const TOLERANCE: f64 = 0.15;
+const WARM_UP_WRITES: usize = 10;
+const WRITES: usize = 41;
+
+/// Starts the written system on free ports.
+fn start(cluster: &mut Cluster, mut system: System) {
+    for (i, member) in system.members.iter_mut().enumerate() {
+        (member.peer, member.client) = (cluster.peer(i).into(), cluster.client(i).into());
+    }
+    let file = cluster.dir().join("system.toml");
+    std::fs::write(&file, system.to_toml()).unwrap();
+    for (i, member) in system.members.iter().enumerate() {
+        let others = system.members.iter().filter(|other| other.name != member.name);
+        let distances = others.map(|other| format!("{}={}us", other.name, round_trip(&system, &member.region, &other.region).as_micros()));
+        let mut command = concur();
+        command.args(["serve", "--log-segment-bytes", "1MiB", "--name", &member.name, "--data-dir"]).arg(cluster.data_dir(i));
+        cluster.spawn(i, command.arg("--config").arg(&file).args(["--distance", &distances.collect::<Vec<_>>().join(",")]));
+    }
+}
+
+fn round_trip(system: &System, a: &str, b: &str) -> Duration {
+    RoundTrips::new(&system.links).between(a, b).map(|round_trip| round_trip.time).unwrap_or_default()
+}
+
+/// The median latency of one client's writes, through the API that serves the recommendation's namespace.
+async fn median(address: String, namespace: String, is_etcd: bool, key: String) -> Duration {
+    let (mut etcd, native) = (kv_client(&address), Store::open(Options { namespace, ..Options::new([address.clone()]) }).unwrap());
+    let mut latencies = Vec::new();
+    for write in 0..WARM_UP_WRITES + WRITES {
+        let (key, began) = (format!("{key}/{}", write % 16), Instant::now());
+        if is_etcd {
+            etcd.put(PutRequest { key: key.into(), value: vec![b'.'; 256].into(), ..PutRequest::default() }).await.unwrap();
+        } else {
+            native.put(key, vec![b'.'; 256]).await.unwrap();
+        }
+        latencies.push(began.elapsed());
+    }
+    latencies.drain(..WARM_UP_WRITES);
+    latencies.sort_unstable();
+    latencies[WRITES / 2]
+}
+
+async fn check(cluster: &Cluster, system: &System, recommendation: &Value) {
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let member_in = |region: &Value| system.members.iter().position(|member| *region == member.region).unwrap();
+    let (namespace, is_etcd) = (text(&recommendation["namespace"]), recommendation["serves_etcd_api"] == true);
+    let regions = recommendation["by_region"].as_array().unwrap();
+    for region in regions {
+        let address = cluster.client(member_in(&region["nearest_replica"]));
+        cluster.wait_for("a write", || {
+            concur().args(["put", "k", "v", "-n", &namespace, "--endpoints", address]).output().unwrap().status.success().then_some(())
+        });
+    }
+    if !recommendation["leader"].is_null() {
+        let leader = member_in(&recommendation["leader"]);
+        let store = Store::open(Options { namespace: namespace.clone(), ..Options::new([cluster.client(leader)]) }).unwrap();
+        let leads = async || {
+            let status = store.client().status().await.remove(0).1.map_err(|error| error.to_string())?;
+            if status.leader == system.members[leader].name { Ok(()) } else { Err(format!("{} leads", status.leader)) }
+        };
+        cluster.retry(leads).await;
+    }
+    let client = |region: &Value| {
+        let address = cluster.client(member_in(&region["nearest_replica"])).to_owned();
+        tokio::spawn(median(address, namespace.clone(), is_etcd, text(&region["region"])))
+    };
+    let mut misses = Vec::new();
+    for (region, client) in regions.iter().zip(regions.iter().map(client).collect::<Vec<_>>()) {
+        // `--distance` delays members only, so a remote client's own round trip is added.
+        let way = round_trip(system, &text(&region["region"]), &text(&region["nearest_replica"]));
+        let (predicted_ms, measured_ms) =
+            (region["writes"]["median_ms"].as_f64().unwrap(), (client.await.unwrap() + way).as_secs_f64() * 1e3);
+        let line = format!(
+            "{namespace} ({}), {}: predicted {predicted_ms:.0} ms, measured {measured_ms:.0} ms",
+            recommendation["strategy"], region["region"]
+        );
+        println!("{line}");
+        misses.extend(((measured_ms / predicted_ms - 1.0).abs() > TOLERANCE).then_some(line));
+    }
+    assert!(misses.is_empty(), "{misses:#?}");
+}
+
+async fn check_scenario(scenario: &str) {
+    let mut cluster = cluster("lab", 9);
+    std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
+    let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(cluster.dir()).json();
+    let system = System::from_toml(result["system_toml"].as_str().unwrap()).unwrap();
+    start(&mut cluster, system.clone());
+    for recommendation in result["recommendations"].as_array().unwrap() {
+        check(&cluster, &system, recommendation).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full lab"]
+async fn either_api_gets_its_predicted_latency() {
+    check_scenario("clients = { virginia = 3, oregon = 2, ireland = 2, tokyo = 1, sao-paulo = 1 }\nworkload = { clients = 5 }").await;
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full lab"]
+async fn etcd_clients_get_their_predicted_latency() {
+    check_scenario(
+        "clients = { virginia = 3, oregon = 1, ireland = 1, tokyo = 1, sydney = 1 }\nworkload = { clients = 5, api = \"etcd\" }",
+    )
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full lab"]
+async fn namespace_in_a_jurisdiction_gets_its_predicted_latency() {
+    let scenario = r#"
+        clients = { virginia = 2, oregon = 1, ireland = 1 }
+        workload = { clients = 3, api = "native" }
+        candidates = { regions = ["virginia", "oregon", "ireland", "stockholm", "milan"], strategies = ["raft", "epaxos"] }
+        namespace = [{ name = "customers", jurisdiction = "EU", clients = { ireland = 1, stockholm = 1, virginia = 1 } }]
+    "#;
+    check_scenario(scenario).await;
+}
