@@ -3,8 +3,9 @@
 use crate::{cluster, concur};
 use concur::{RoundTrips, System};
 use concur_client::{Options, Store};
-use concur_proto::etcd::etcdserverpb::PutRequest;
-use concur_testkit::{Cluster, CommandExt, kv_client};
+use concur_proto::etcdserverpb::PutRequest;
+use concur_testkit::grpc::kv_client;
+use concur_testkit::{Cluster, CommandExt};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -67,7 +68,8 @@ async fn check(cluster: &Cluster, system: &System, recommendation: &Value) {
         let store = Store::open(Options { namespace: namespace.clone(), ..Options::new([cluster.client(leader)]) }).unwrap();
         let leads = async || {
             let status = store.client().status().await.remove(0).1.map_err(|error| error.to_string())?;
-            if status.leader == system.members[leader].name { Ok(()) } else { Err(format!("{} leads", status.leader)) }
+            let leads = status.groups.iter().any(|group| group.namespace == namespace && group.leader == status.node);
+            if leads { Ok(()) } else { Err(format!("{} does not lead yet", status.name)) }
         };
         cluster.retry(leads).await;
     }
@@ -94,7 +96,7 @@ async fn check(cluster: &Cluster, system: &System, recommendation: &Value) {
 async fn check_scenario(scenario: &str) {
     let mut cluster = cluster("lab", 9);
     std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
-    let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(cluster.dir()).json();
+    let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(&**cluster.dir()).json();
     let system = System::from_toml(result["system_toml"].as_str().unwrap()).unwrap();
     start(&mut cluster, system.clone());
     for recommendation in result["recommendations"].as_array().unwrap() {

@@ -1,10 +1,12 @@
 //! Latency as one parameter of the workload changes, and the crossovers at which another strategy becomes better.
 
+use crate::distribution::Distribution;
 use crate::downscale::service_s;
 use crate::race::{Run, Runner, SearchError};
 use crate::setting::Setting;
-use crate::standing::{Standing, mean_of};
+use crate::standing::{Standing, mean_of, tie_ms};
 use crate::trial::{Conditions, Trial};
+use concur::Order;
 use serde::Serialize;
 
 /// The parameters that are varied, and the measures whose crossovers are reported.
@@ -18,9 +20,9 @@ const SATURATIONS: [f64; 7] = [1.0 / 16.0, 0.25, 0.5, 1.0, 2.0, 4.0, 10.0];
 const CONFIRMING_SEEDS: u64 = 3;
 
 /// About how many runs the curves and crossovers of one strategy take.
-pub(crate) const RUNS_EACH: usize = 45;
+pub(crate) const RUNS_EACH: usize = 35;
 /// A run of a curve stops after fewer answers if it would take more events than this.
-const RUN_EVENTS: f64 = 10_000.0;
+const RUN_EVENTS: f64 = 15_000.0;
 const ANSWERS_MIN: usize = 150;
 /// Strategies beyond the first two are left out of the curves if all together would take more events than this.
 const CURVES_EVENTS_MAX: f64 = 3_000_000.0;
@@ -129,12 +131,14 @@ impl Measure {
         }
     }
 
-    /// Its mean over several runs.
+    /// Its value over several runs.
     pub fn of(self, trials: &[Trial]) -> f64 {
-        mean_of(trials, |trial| match self {
-            Self::Mean => trial.mean_ms,
-            Self::P99 => trial.quantile_ms(0.99),
-        })
+        let pooled = Distribution::new(trials.iter().flat_map(|trial| &trial.samples));
+        match self {
+            Self::Mean => mean_of(trials, |trial| trial.mean_ms),
+            Self::P99 if pooled.is_empty() => mean_of(trials, |trial| trial.quantile_ms(0.99)),
+            Self::P99 => pooled.quantile_ms(0.99),
+        }
     }
 }
 
@@ -181,7 +185,10 @@ impl Curve {
         for (at, above, place) in crossings.into_iter().filter(|(at, ..)| self.axis == Axis::Load || *at < SHARE_MAX) {
             let points =
                 simulate(runner, setting, standings, &[*own, place], (self.axis, &[at / 2.0, at * 2.0]), 100..100 + CONFIRMING_SEEDS)?;
-            let other_wins = |side: usize| measure.of(&points[2 + side]) < measure.of(&points[side]);
+            let other_wins = |side: usize| {
+                let (own_ms, other_ms) = (measure.of(&points[side]), measure.of(&points[2 + side]));
+                other_ms + tie_ms(other_ms) < own_ms
+            };
             if other_wins(0) != above && other_wins(1) == above {
                 return Ok(Some(Crossover {
                     axis: self.axis,
@@ -211,7 +218,8 @@ pub(crate) fn affordable(standings: &[Standing], mut contenders: Vec<usize>) -> 
     contenders
 }
 
-/// The runs of each contender at each value, in that order.
+/// The runs of each contender at each value, in that order. Where a value changes nothing for a contender, these are its runs of the race,
+/// so that curves and verdict agree.
 fn simulate(
     runner: &Runner<'_>,
     setting: &Setting<'_>,
@@ -220,14 +228,20 @@ fn simulate(
     (axis, values): (Axis, &[f64]),
     seeds: std::ops::Range<u64>,
 ) -> Result<Vec<Vec<Trial>>, SearchError> {
+    let current = axis.current(&Conditions::of(setting));
+    let points = || contenders.iter().flat_map(|&contender| values.iter().map(move |&value| (&standings[contender], value)));
+    // In a total order, all commands conflict anyway.
+    let is_unchanged =
+        |standing: &Standing, value: f64| value == current || (axis == Axis::Conflicts && standing.ranked.candidate.order == Order::Total);
     let mut runs: Vec<Run<'_>> = Vec::new();
-    for &contender in contenders {
-        let share = (RUN_EVENTS / mean_of(&standings[contender].now, |trial| trial.events as f64)).min(1.0);
-        for &value in values {
-            let full = axis.conditions(setting, value);
-            let conditions = Conditions { answers_max: ((full.answers_max as f64 * share) as usize).max(ANSWERS_MIN), ..full };
-            runs.extend(seeds.clone().map(|seed| (&standings[contender].ranked.candidate, conditions.clone(), seed)));
-        }
+    for (standing, value) in points().filter(|(standing, value)| !is_unchanged(standing, *value)) {
+        let (full, share) = (axis.conditions(setting, value), (RUN_EVENTS / mean_of(&standing.now, |trial| trial.events as f64)).min(1.0));
+        let conditions = Conditions { answers_max: ((full.answers_max as f64 * share) as usize).max(ANSWERS_MIN), ..full };
+        runs.extend(seeds.clone().map(|seed| (&standing.ranked.candidate, conditions.clone(), seed)));
     }
-    Ok(runner.run(setting, &runs)?.chunks(seeds.count()).map(<[Trial]>::to_vec).collect())
+    let (mut trials, seeds) = (runner.run(setting, &runs)?.into_iter(), seeds.count());
+    let point = |(standing, value): (&Standing, f64)| {
+        if is_unchanged(standing, value) { standing.now.clone() } else { trials.by_ref().take(seeds).collect() }
+    };
+    Ok(points().map(point).collect())
 }

@@ -40,6 +40,7 @@ pub(crate) fn system(setting: &Setting<'_>, default: &Candidate, assignments: &[
     (system.decision_making, system.order) = (default.strategy, default.order);
     system.quorums = default.quorums.map_or(Quorums::Majority, |(prepare, accept, fast)| Quorums::Counts { prepare, accept, fast });
     system.timeouts.election = setting.election_timeout(default);
+    system.timeouts.heartbeat = setting.heartbeat(default, system.timeouts.election);
     if system.data_dir.as_os_str().is_empty() {
         system.data_dir = "concur-data".into();
     }

@@ -15,8 +15,9 @@ const CONCURRENCY_MIN: f64 = 20.0;
 const VALUE_BYTES_MAX: usize = 2 << 10;
 /// The bytes of a write besides its value.
 const OVERHEAD_BYTES: f64 = 32.0;
-/// In a closed loop, no client sends more than so many operations in the time that the slowest needs for one.
-const PACE_RATIO_MAX: f64 = 4.0;
+/// In a closed loop, no client sends more than so many operations in the time that the slowest needs for one: under a light load, and
+/// under one that queues. Pacing understates a latency by less than a sixteenth of the slowest region's.
+const PACE_RATIO_MAX: (f64, f64) = (4.0, 16.0);
 /// A lower rate is simulated at this one, so that a run has enough answers.
 const RATE_MIN: f64 = 10.0;
 /// The smallest share of the rate that a region gets, so that it has answers.
@@ -58,19 +59,14 @@ impl Downscale {
             Some(write_ms.max(read_ms) / 1e3).filter(|seconds| seconds.is_finite()).unwrap_or(1.0) + MACHINE.sync as f64 / 1e9
         };
         let slowest_idle_s = present.iter().map(|(place, _)| idle_s(*place)).fold(1e-3, f64::max);
-        let cycle_min_s = slowest_idle_s / PACE_RATIO_MAX;
+
         let clients = workload.clients as f64 * if workload.rate.is_some() { 1.0 } else { load };
         let replicas_max = setting.counts.iter().copied().max().unwrap_or(3).max(3) as f64;
         let concurrency = (CONCURRENCY_MAX * 3.0 / replicas_max).max(CONCURRENCY_MIN);
         let count = |share: f64| (share * clients.min(concurrency)).round().max(1.0);
         // Far beyond capacity, a higher rate only fills the queues sooner.
         let rate = workload.rate.map(|rate| (rate * load).max(RATE_MIN.min(0.1 / service_s)).min(2.0 * replicas / service_s));
-        let factor = match rate {
-            Some(rate) => rate * slowest_idle_s / concurrency,
-            None if clients > concurrency => clients / setting.clients.iter().map(|(_, share)| count(*share)).sum::<f64>(),
-            None => 1.0,
-        }
-        .max(1.0);
+        let factor = (rate.map_or(clients, |rate| rate * slowest_idle_s) / concurrency).max(1.0);
         let outstanding_max = (setting.scenario.system.limits.pending_commands_max as f64 / factor).clamp(8.0, 4.0 * concurrency);
         let queued = match rate {
             Some(rate) if rate * service_s > 0.5 => outstanding_max * factor * replicas.min(present.len() as f64),
@@ -78,6 +74,8 @@ impl Downscale {
             None => clients.max(1.0),
         };
         let queueing_s = queued * service_s;
+        let is_light = queueing_s < slowest_idle_s / PACE_RATIO_MAX.1;
+        let cycle_min_s = slowest_idle_s / if is_light { PACE_RATIO_MAX.0 } else { PACE_RATIO_MAX.1 };
         let closed_rate = |&(place, share): &(usize, f64)| count(share) / idle_s(place).max(cycle_min_s).max(queueing_s / replicas);
         let rate_shares: f64 = setting.clients.iter().map(|(_, share)| share.max(RATE_SHARE_MIN)).sum();
         let rate_of = |share: f64| rate.map(|rate| rate / factor * share.max(RATE_SHARE_MIN) / rate_shares);

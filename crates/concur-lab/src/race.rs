@@ -63,15 +63,6 @@ impl Runner<'_> {
     pub(crate) fn run(&self, setting: &Setting<'_>, runs: &[Run<'_>]) -> Result<Vec<Trial>, LoadError> {
         let run = |(candidate, conditions, offset): &Run<'_>| {
             let trial = trial(setting, candidate, conditions, self.seed.wrapping_add(*offset));
-            if std::env::var("DBG").is_ok() {
-                eprintln!(
-                    "DBG {} {} {} {}",
-                    candidate.name(),
-                    candidate.replicas.len(),
-                    trial.as_ref().map_or(0, |t| t.events),
-                    trial.as_ref().map_or(0, |t| t.latencies_ms.len())
-                );
-            }
             let done = self.done.fetch_add(1, Ordering::Relaxed) + 1;
             (self.on_progress)(Progress { done, of: self.expected.load(Ordering::Relaxed).max(done) });
             trial

@@ -21,7 +21,7 @@ pub const FIGURES: &[(&str, Draw)] = &{
     [map, scenario, round_trips, front, crossovers, who_pays, tail, fault, losses, knee, lanes, replicas, levels]
 };
 
-/// The first ten of [`FIGURES`], for programs that rely on the length of this array.
+/// Ten of the [`FIGURES`], for programs that rely on the length of this array.
 #[doc(hidden)]
 pub const PICTURES: [(&str, Draw); 10] = [
     ("front", |comparison| Ok(Box::new(comparison.front()))),
@@ -30,7 +30,7 @@ pub const PICTURES: [(&str, Draw); 10] = [
     ("tail", |comparison| Ok(Box::new(Annotated { picture: comparison.tail(), note: comparison.tail_note() }))),
     ("fault", |comparison| Ok(Box::new(comparison.fault()?))),
     ("knee", |comparison| Ok(Box::new(Annotated { picture: comparison.knee(), note: latencies::MACHINE_NOTE.into() }))),
-    ("lanes", |comparison| Ok(Box::new(comparison.lanes()?))),
+    ("lanes", |comparison| Ok(Box::new(Annotated { picture: comparison.lanes()?, note: "Only distance takes time here.".into() }))),
     ("replicas", |comparison| Ok(Box::new(Annotated { picture: comparison.replicas(), note: comparison.replicas_note() }))),
     ("losses", |comparison| Ok(Box::new(comparison.losses()))),
     ("levels", |comparison| Ok(Box::new(comparison.levels()?))),

@@ -5,7 +5,7 @@ use crate::fault::Fault;
 use crate::places::Places;
 use crate::text::{counted, infeasible, list, ms, over_limit};
 use concur::{DecisionMaking, FailureScenario, Goals, Invalid, Order, Scenario, Timeouts, Workload};
-use concur_core::Ordering;
+use concur_core::{Ordering, Phase, nearest};
 use std::time::Duration;
 
 /// The numbers of replicas that are tried if the file names none.
@@ -148,6 +148,20 @@ impl<'s> Setting<'s> {
         let (stated, diameter) = (self.scenario.system.timeouts.election, self.diameter(candidate));
         let is_kept = stated != Timeouts::default().election && stated >= diameter * 5;
         if is_kept { stated } else { stated.max(Duration::from_millis((diameter * 10).as_micros().div_ceil(100_000) as u64 * 100)) }
+    }
+
+    /// The heartbeat interval that goes with an election timeout: the file's own, or else a tenth of the timeout. A protocol with a fast
+    /// path waits half an interval for its fast quorum after the slow one has answered, so the interval is at least twice that wait.
+    pub(crate) fn heartbeat(&self, candidate: &Candidate, election: Duration) -> Duration {
+        let (stated, quorums) = (self.scenario.system.timeouts.heartbeat, candidate.quorum_system());
+        let wait = |&from: &usize| {
+            let row: Vec<Duration> = candidate.replicas.iter().map(|&to| self.places.round_trips[from][to]).collect();
+            nearest(&quorums, Phase::Fast, &row).saturating_sub(nearest(&quorums, Phase::Accept, &row))
+        };
+        let has_fast_path = candidate.strategy.0.traits.delay == concur_core::Delay::Fast;
+        let wait = candidate.replicas.iter().map(wait).max().filter(|_| has_fast_path).unwrap_or_default();
+        let chosen = (election / 10).max(Duration::from_millis((wait.as_millis() as u64).saturating_mul(2).saturating_add(10)));
+        if stated == Timeouts::default().heartbeat { chosen } else { stated }.min(election / 3)
     }
 
     /// A candidate's regions, leader and quorums: "in ohio, virginia and oregon, led from ohio".

@@ -78,8 +78,13 @@ impl Standing {
     /// Whether it is worse than another one by no more than a standard error or a tie, over the seeds that both ran with.
     pub(crate) fn is_as_good_as(&self, other: &Self) -> bool {
         let differences: Vec<f64> = self.scores().iter().zip(other.scores()).map(|(own, other)| own - other).collect();
-        mean(&differences) <= standard_error(&differences).max(other.score() * TIE_SHARE).max(TIE_MS)
+        mean(&differences) <= standard_error(&differences).max(tie_ms(other.score()))
     }
+}
+
+/// The largest difference from a latency that counts as a tie.
+pub(crate) fn tie_ms(latency_ms: f64) -> f64 {
+    (latency_ms * TIE_SHARE).max(TIE_MS)
 }
 
 /// The mean of one figure over several runs.

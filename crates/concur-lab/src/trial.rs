@@ -190,7 +190,7 @@ pub fn load(setting: &Setting<'_>, candidate: &Candidate, conditions: &Condition
         batches_in_flight_max: Some(system.limits.batches_in_flight_max)
             .filter(|stated| *stated != Limits::default().batches_in_flight_max),
         election,
-        heartbeat: election / 10,
+        heartbeat: setting.heartbeat(candidate, election).max(election / 50),
         jitter: (diameter / 20).min(Duration::from_millis(1)),
         seed,
         record: conditions.record,

@@ -257,7 +257,10 @@ cut = [\"us-east-1\", \"eu-west-1\"]
         assert_eq!((&scenario.candidates.replicas[..], scenario.candidates.strategies.len()), (&[3, 5][..], 2));
         let Workload { rate, reads, conflicts, level, clients, .. } = scenario.workload;
         assert_eq!((rate, reads, conflicts, level, clients), (Some(2_000.0), 0.125, 0.02, Level::Eventual, 20));
-        assert_eq!(scenario.fears, [Fear::Lose(vec!["us-east-1".into()]), Fear::Cut("us-east-1".into(), "eu-west-1".into())]);
+        assert_eq!(
+            scenario.fears,
+            [FailureScenario::Lose(vec!["us-east-1".into()]), FailureScenario::Cut("us-east-1".into(), "eu-west-1".into())]
+        );
     }
 
     #[test]

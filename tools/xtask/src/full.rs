@@ -14,10 +14,11 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 14] = [
+const PARTS: [Part; 15] = [
     Part { name: "api", count: None, run: check_api },
     Part { name: "targets", count: None, run: |_| targets::check() },
     Part { name: "browser", count: Some(("seeds of the lab", 3, 1)), run: browser },
+    Part { name: "lab", count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
     Part { name: "crash", count: Some(("faults per strategy", 40, 8)), run: crash },
     Part { name: "partition", count: Some(("faults per strategy", 20, 3)), run: partition },
     Part { name: "power", count: Some(("power losses per sync mode", 5, 2)), run: power },

@@ -55,7 +55,7 @@ impl Comparison<'_> {
         };
         let goals = [
             setting.goals.write_latency.map(|goal| format!("writes within {} in every region", time(ms(goal)))),
-            (setting.goals.regions_lost > 0).then(|| format!("survive the loss of any {}", counted(setting.goals.regions_lost, "regions"))),
+            (setting.goals.regions_lost > 0).then(|| format!("survive the loss of {}", counted(setting.goals.regions_lost, "regions"))),
         ];
         let bandwidths = setting.scenario.bandwidths.iter().map(|link| {
             let between = link.between.as_ref().map_or("regions".into(), |(a, b)| format!("{a} and {b}"));

@@ -123,7 +123,8 @@ fn check(seed: u64) -> bool {
     check_constraints(&scenario, &system);
     check_loss_sentences(&result.verdict, &system);
     check_weights(&scenario, &comparison);
-    assert_eq!(comparison.standings, other.standings);
+    // As text, because a lost region's latency is NaN.
+    assert!(format!("{:?}", comparison.standings) == format!("{:?}", other.standings), "the spelling changes the runs");
     for (one, other) in result.recommendations.iter().zip(other.recommendations()) {
         assert_eq!((one.strategy, one.writes, one.reads), (other.strategy, other.writes, other.reads));
         assert_eq!(identities(one.regions.iter().map(String::as_str)), identities(other.regions.iter().map(String::as_str)));

@@ -57,7 +57,7 @@ fn each_namespace_gets_its_own_consensus_within_its_jurisdiction() {
     let result = search(
         r#"
         clients = { virginia = 5, oregon = 3, frankfurt = 1 }
-        candidates = { regions = ["virginia", "oregon", "frankfurt", "ireland", "paris"], strategies = ["raft", "epaxos"] }
+        candidates = { regions = ["virginia", "ohio", "montreal", "oregon", "frankfurt", "ireland", "paris"], strategies = ["raft", "epaxos"] }
         members = [{ name = "fra", region = "eu-central-1", peer = "127.0.0.1:2380" }]
         [[namespace]]
         name = "customers"
@@ -142,7 +142,12 @@ fn own_round_trips_replace_the_catalog_and_estimates_are_marked() {
     let result = try_search(&scenario).unwrap();
     let shares: Vec<f64> = result.recommendations[0].by_region.iter().map(|region| region.share).collect();
     assert_eq!(shares, [0.5, 0.25, 0.25]);
-    assert!(result.recommendations[0].writes.unwrap().p99_ms < 20.0 && !result.verdict.concat().contains("Round trips"));
+    // By the catalog, Seoul would be over 100 ms away.
+    assert!(
+        result.recommendations[0].writes.unwrap().p99_ms < 50.0 && !result.verdict.concat().contains("Round trips"),
+        "{:#?}",
+        result.verdict
+    );
     System::from_toml(&result.system_toml).unwrap();
     let sources = search(&format!("{RAFT}clients = {{ frankfurt = 1, tokyo = 1, seoul = 1 }}")).verdict.pop().unwrap();
     assert!(sources.contains("measured in June 2020") && sources.contains("%) for seoul"), "{sources}");

@@ -23,10 +23,10 @@ use tokio::sync::mpsc;
 pub(crate) use known::{Attributes, FromPeer, Listed, Me, Met, Peer, Told};
 use known::{INBOX_MAX, Standing, lock};
 pub use local::Local;
-#[cfg(fuzzing)]
-pub use streams::fuzzing::read_frames;
 #[cfg(feature = "serve")]
 pub(crate) use streams::connect;
+#[cfg(fuzzing)]
+pub use streams::fuzzing::read_frames;
 
 /// How often peers are told how far the log is durable, at most.
 const TELL_EVERY: Duration = Duration::from_secs(1);
