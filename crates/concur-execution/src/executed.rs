@@ -219,6 +219,22 @@ impl Executed {
         Some(by_ms)
     }
 
+    /// Like [`tick`](Self::tick), without a limit on the time. A session that was active since the last tick is not charged for it.
+    /// Returns whether the tick counted.
+    pub fn tick_sessions(&mut self, after: u64, by_ms: u64) -> bool {
+        let before_ms = self.session_ms(0);
+        if self.tick_up_to(after, by_ms, u64::MAX).is_none() {
+            return false;
+        }
+        // Just before the new time, so that the next tick tells these sessions from those that are active again.
+        let active_ms = self.session_ms(0).saturating_sub(1).max(before_ms);
+        for (&id, session) in self.sessions.iter_mut().filter(|(_, session)| session.active_ms >= before_ms) {
+            session.active_ms = session.active_ms.max(active_ms);
+            self.changed_sessions.insert(id);
+        }
+        true
+    }
+
     /// The time by which sessions expire, at a logged time.
     fn session_ms(&self, time_ms: u64) -> u64 {
         self.agreed.map_or(time_ms, |agreed| agreed.ms)
@@ -449,5 +465,17 @@ mod tests {
             replayed.load(&change.key, &change.value.unwrap()).unwrap();
         }
         assert_eq!(replayed.digest(), executed.digest());
+    }
+
+    #[test]
+    fn session_tick_charges_a_session_only_for_whole_intervals() {
+        let mut executed = Executed::default();
+        executed.agree_on_time();
+        executed.open(SessionId(1), 0);
+        for after in 0..2 {
+            assert!(executed.tick_sessions(after, 60_000) && !executed.tick_sessions(after, 60_000));
+            assert!(!executed.any_idle(60_000, 0));
+        }
+        assert!(executed.tick_sessions(2, 60_000) && executed.any_idle(119_000, 0));
     }
 }

@@ -142,6 +142,7 @@ impl<M: StateMachine> Replica<M> {
             Item::Expire { idle_ms } => self.executed.expire(idle_ms, time_ms),
             Item::Tick { after, by_ms } => self.tick(after, by_ms, None, context),
             Item::AdaptiveTick { after, by_ms, allowance_ms } => self.tick(after, by_ms, Some(allowance_ms), context),
+            Item::SessionTick { after, by_ms } => self.tick_sessions(after, by_ms, context),
             Item::Take => self.take_state(batch, mine, out),
             Item::State { of, part, parts, entries } => self.take_over_state(of, (part, parts), entries, out),
             // Only its origin answers a query. The sequencer has handled `Behind`, and `run_batch` has handled `After`.

@@ -69,6 +69,13 @@ pub(crate) enum Item {
         /// What deadlines get on top from here on.
         allowance_ms: u64,
     },
+    /// A rare [`Tick`](Self::Tick) that counts for sessions alone, however much time has passed. Needs feature level 4.
+    SessionTick {
+        /// See [`Tick`](Self::Tick).
+        after: u64,
+        /// See [`Tick`](Self::Tick).
+        by_ms: u64,
+    },
 }
 
 wire_enum!(Item {
@@ -82,6 +89,7 @@ wire_enum!(Item {
     7 => After { number },
     8 => Behind { frontier },
     9 => AdaptiveTick { after, by_ms, allowance_ms },
+    10 => SessionTick { after, by_ms },
 });
 
 impl Item {
@@ -96,7 +104,13 @@ impl Item {
             Self::Apply { body, .. } | Self::Query { body } => 16 + body.len(),
             Self::State { entries, .. } => 32 + entries.iter().map(|(key, value)| 16 + key.len() + value.len()).sum::<usize>(),
             Self::Behind { frontier } => 16 + 16 * frontier.lanes.len(),
-            Self::Open { .. } | Self::Expire { .. } | Self::Tick { .. } | Self::AdaptiveTick { .. } | Self::Take | Self::After { .. } => 16,
+            Self::Open { .. }
+            | Self::Expire { .. }
+            | Self::Tick { .. }
+            | Self::AdaptiveTick { .. }
+            | Self::SessionTick { .. }
+            | Self::Take
+            | Self::After { .. } => 16,
         }
     }
 }

@@ -128,6 +128,7 @@ impl<M: StateMachine> Replica<M> {
             Item::Expire { .. }
             | Item::Tick { .. }
             | Item::AdaptiveTick { .. }
+            | Item::SessionTick { .. }
             | Item::Take
             | Item::State { .. }
             | Item::After { .. }

@@ -17,6 +17,9 @@
 //! both, and latency beyond it is not counted. The default, [`ELAPSED_MS_AHEAD`], covers decisions of up to 250 ms. Where they take longer,
 //! ticks raise the allowance for the deadlines after them ([`StateMachine::deadline_allowance_ms`]).
 //!
+//! In a partial order a tick conflicts with every command, and between regions that would slow nearly all of them. So while only sessions
+//! can expire, a rare *session tick* replaces the usual ones. It counts nothing for leases, and so needs no allowance.
+//!
 //! Nobody proposes ticks while nothing in the state can expire. Dates are a separate matter: each command carries its proposer's wall
 //! clock.
 
@@ -25,7 +28,7 @@ use crate::item::Item;
 use crate::replica::Replica;
 use crate::state::pending::Waiting;
 use crate::state::suspended::BatchContext;
-use concur_core::{ELAPSED_MS_AHEAD, ELAPSED_MS_MAX, ReplicaId, StateMachine, Time};
+use concur_core::{ELAPSED_MS_AHEAD, ELAPSED_MS_MAX, Ordering, ReplicaId, StateMachine, Time};
 use concur_execution::Since;
 use std::time::Duration;
 
@@ -36,8 +39,11 @@ const TICK_EVERY: Duration = Duration::from_millis(250);
 const LATENCY_MS_MIN: u64 = ELAPSED_MS_AHEAD - ELAPSED_MS_MAX;
 /// The largest allowance. It covers decisions of about a second.
 const ALLOWANCE_MS_MAX: u64 = 2500;
-/// The feature level from which ticks may change the allowance.
+/// The feature level from which ticks may change the allowance, or count for sessions alone.
 const ADAPTIVE_TICK_LEVEL: u32 = 4;
+
+/// How many session ticks a session's time to live has.
+const SESSION_TICKS: u32 = 8;
 
 impl<M: StateMachine> Replica<M> {
     /// Begins to agree on time, in the first epoch of a group or the first one whose feature level allows it. False if the group already
@@ -75,6 +81,22 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Applies a session tick.
+    pub(crate) fn tick_sessions(&mut self, after: u64, by_ms: u64, batch: &BatchContext) {
+        assert!(self.settings.level >= ADAPTIVE_TICK_LEVEL, "a session tick must not be proposed before every member's program knows it");
+        if self.executed.tick_sessions(after, by_ms) {
+            (self.pace.timekeeper, self.pace.proposed, self.pace.told) = (Some(batch.id.origin), None, self.now);
+        }
+    }
+
+    /// The interval of session ticks, if they replace the usual ones now.
+    fn session_tick_interval(&self) -> Option<Duration> {
+        let is_possible =
+            self.settings.configuration.level >= ADAPTIVE_TICK_LEVEL && !self.executed.is_parted() && !self.machine.awaits_time();
+        let interval = self.settings.session_ttl / SESSION_TICKS;
+        (self.settings.order == Ordering::Partial && is_possible && interval > TICK_EVERY).then_some(interval)
+    }
+
     /// What the deadlines that are set now get on top.
     pub(crate) fn allowance_ms(&self) -> u64 {
         self.machine.deadline_allowance_ms().unwrap_or(0).clamp(ELAPSED_MS_AHEAD, ALLOWANCE_MS_MAX)
@@ -105,7 +127,7 @@ impl<M: StateMachine> Replica<M> {
         if self.executed.sessions() == 0 && !self.machine.awaits_time() {
             return None;
         }
-        let at = self.pace.told + TICK_EVERY + self.pace.turn;
+        let at = self.pace.told + self.session_tick_interval().unwrap_or(TICK_EVERY) + self.pace.turn;
         let again = |&(follows, until): &(u64, Time)| (follows == ticks).then(|| until + self.settings.config.election + TICK_EVERY);
         Some(self.pace.proposed.as_ref().and_then(again).map_or(at, |again| again.max(at)))
     }
@@ -114,9 +136,10 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn keep_time(&mut self, out: &mut Output) {
         let (Some(after), true) = (self.executed.ticks(), self.tick_at().is_some_and(|at| at <= self.now)) else { return };
         let by_ms = u64::try_from(self.now.since(self.pace.told).as_millis()).unwrap_or(u64::MAX);
-        let tick = match self.wanted_allowance_ms() {
-            Some(allowance_ms) => Item::AdaptiveTick { after, by_ms: by_ms.min(ALLOWANCE_MS_MAX), allowance_ms },
-            None => Item::Tick { after, by_ms: by_ms.min(ELAPSED_MS_MAX) },
+        let tick = match (self.session_tick_interval(), self.wanted_allowance_ms()) {
+            (Some(interval), _) => Item::SessionTick { after, by_ms: by_ms.min(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX)) },
+            (None, Some(allowance_ms)) => Item::AdaptiveTick { after, by_ms: by_ms.min(ALLOWANCE_MS_MAX), allowance_ms },
+            (None, None) => Item::Tick { after, by_ms: by_ms.min(ELAPSED_MS_MAX) },
         };
         self.pace.proposed = Some((after, self.now));
         self.queue(Waiting::new(None, tick, Time(u64::MAX)), out);

@@ -117,6 +117,23 @@ fn sessions_expire_by_logged_time() {
     }
 }
 
+/// A tick conflicts with every command, so frequent ticks would make commands on different keys wait for each other.
+#[test]
+fn open_session_does_not_slow_commands_in_a_partial_order() {
+    let is_fast = |setup: &Setup| setup.order == concur_core::Ordering::Partial && setup.strategy.traits.delay == concur_core::Delay::Fast;
+    for setup in setups(3).into_iter().filter(is_fast) {
+        let one_way = Duration::from_millis(30);
+        let mut pump = ready(Setup { one_way, timeout_factor: 5, keeps_time: false, ..setup });
+        open(&mut pump, 0);
+        pump.run(Duration::from_secs(1));
+        for number in 0..40 {
+            let (began, token) = (pump.now, pump.command(1, place(number), &[number as u8, 1]));
+            pump.ok(token);
+            assert!(pump.now.since(began) < one_way * 5 / 2, "command {number} took {:?}", pump.now.since(began));
+        }
+    }
+}
+
 /// The command that expires idle sessions waits behind a batch on a slow disk, and meanwhile the clock is set back. By the log's time no
 /// session was idle.
 #[test]
