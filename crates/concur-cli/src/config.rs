@@ -67,6 +67,7 @@ fn prediction_value(prediction: &Prediction) -> Value {
         "failures_survived": prediction.failures_survived,
         "regions_survived": prediction.regions_survived,
         "regions_needed": prediction.regions_needed,
+    "namespaces_needing": prediction.namespaces_needing.iter().cloned().collect::<std::collections::BTreeMap<_, _>>(),
         "leader": prediction.leader,
         "leader_preferred": prediction.leader_preferred,
     "round_trips": prediction.source.map(|source| source.to_string()),
@@ -104,6 +105,9 @@ fn prediction_text(prediction: &Prediction, warnings: usize, text: &mut String) 
     }
     if !prediction.regions_needed.is_empty() {
         let _ = writeln!(text, "the system stops without any of these regions: {}", prediction.regions_needed.join(", "));
+    }
+    for (namespace, regions) in &prediction.namespaces_needing {
+        let _ = writeln!(text, "but the namespace `{namespace}` stops without any of these regions: {}", regions.join(", "));
     }
     if let Some(leader) = &prediction.leader {
         let why = if prediction.leader_preferred {

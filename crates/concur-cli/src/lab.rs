@@ -105,6 +105,7 @@ impl Lab {
         let title = self.file.as_deref().and_then(Path::file_stem).map_or("Which consensus fits".into(), |stem| stem.to_string_lossy());
         let page = found.report(&title).map_err(failure)?;
         let result = found.result();
+        self.back_up_system(&result.system_toml)?;
         let files = [("report.html", page.html()), ("results.csv", found.csv()), ("system.toml", result.system_toml.clone())];
         for (name, text) in files {
             let file = self.dir.join(name);
@@ -116,14 +117,28 @@ impl Lab {
         self.output.show(&value, |wide| self.text(&result, wide))
     }
 
+    /// Keeps an earlier system.toml that differs from the new one: its header asks the user to edit it.
+    fn back_up_system(&self, new: &str) -> Outcome {
+        let (file, backup) = (self.dir.join("system.toml"), self.dir.join("system.toml.bak"));
+        if file.is_file() && std::fs::read(&file).is_ok_and(|old| old != new.as_bytes()) {
+            std::fs::copy(&file, &backup).map_err(|error| cannot("write", &backup, &error))?;
+            say(Tone::Note, &format!("the previous system.toml is now {}", backup.display()));
+        }
+        Ok(())
+    }
+
     fn text(&self, result: &SearchResult, wide: bool) -> String {
         let headings = ["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
         let mut table = Table::new(&[&headings[..], if wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
         for row in &result.rows {
             let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
             let leader = param_leader.clone().unwrap_or_else(|| "-".into());
-            let mut cells = vec![rank.to_string(), (*param_strategy).into(), param_replicas.to_string(), leader];
-            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, row.after_ms].map(millis));
+            let replicas =
+                row.param_quorums.map_or(param_replicas.to_string(), |(_, accept, _)| format!("{param_replicas}, {accept} to write"));
+            // The two are equal if no failure was simulated.
+            let after_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
+            let mut cells = vec![rank.to_string(), (*param_strategy).into(), replicas, leader];
+            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, after_ms].map(millis));
             if wide {
                 cells.extend([param_regions.join(" "), millis(row.predicted_mean_ms), format!("{:.0}", row.far_bytes), seeds.to_string()]);
             }

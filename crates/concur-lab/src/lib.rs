@@ -44,6 +44,7 @@ mod standing;
 mod text;
 mod trial;
 mod verdict;
+mod warnings;
 
 pub use candidate::Candidate;
 pub use comparison::Comparison;

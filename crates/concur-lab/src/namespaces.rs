@@ -8,7 +8,7 @@
 //! 3. Each other namespace chooses its strategy and its voters among those members ([`assign`]).
 
 use crate::candidate::Candidate;
-use crate::placements::{Ranked, explain_infeasible, ranked};
+use crate::placements::{PLACEMENTS_MAX, Ranked, explain_infeasible, placement_count, ranked};
 use crate::race::SearchError;
 use crate::setting::{DEFAULT_NAMESPACE, MEMBERS_MAX, Setting, shares};
 use crate::standing::Standing;
@@ -61,8 +61,22 @@ pub(crate) fn reserve<'s>(base: &Setting<'s>) -> Result<Setting<'s>, Invalid> {
     }
     let reserved: usize = default.required.iter().sum();
     default.counts.retain(|count| *count >= reserved);
-    if reserved > 0 && (default.counts.is_empty() || ranked(&default).0.is_empty()) {
-        default.counts = (reserved..=MEMBERS_MAX).filter(|count| count % 2 == 1).take(2).collect();
+    let is_feasible = |setting: &Setting<'_>| placement_count(setting) <= PLACEMENTS_MAX && !ranked(setting).0.is_empty();
+    if reserved > 0 && !is_feasible(&default) {
+        let mut larger =
+            (reserved..=MEMBERS_MAX).filter(|count| count % 2 == 1).map(|count| Setting { counts: vec![count], ..default.clone() });
+        if let Some(larger) = larger.find(is_feasible) {
+            return Ok(larger);
+        }
+        let mut invalid =
+            explain_infeasible(&Setting { counts: vec![default.counts.last().copied().unwrap_or(reserved)], ..default.clone() });
+        let regions: Vec<usize> = (0..default.required.len()).filter(|place| default.required[*place] > 0).collect();
+        let names = list(constrained(base.scenario).iter().map(|namespace| format!("`{}`", namespace.name)), "and");
+        invalid.findings[0].why = format!(
+            "{reserved} members must be in {} for {names}, and all members vote in the default namespace",
+            base.places.list(&regions, "and")
+        );
+        return Err(invalid);
     }
     Ok(default)
 }
@@ -109,13 +123,21 @@ pub(crate) fn etcd_namespace(scenario: &Scenario) -> &str {
     }
 }
 
-/// By how many ms a namespace's mean latency exceeds that of the best candidate outside its jurisdiction, by the closed forms.
+/// By how many ms a namespace's mean latency exceeds that of its strategy's best candidate without the jurisdiction, by the closed forms.
 pub(crate) fn jurisdiction_cost_ms(base: &Setting<'_>, assignment: &Assignment<'_>) -> Option<f64> {
     let namespace = base.scenario.system.namespaces.iter().find(|namespace| namespace.name == assignment.setting.namespace)?;
     if namespace.jurisdiction.is_empty() {
         return None;
     }
-    let anywhere = setting_of(base, &Namespace { jurisdiction: String::new(), ..namespace.clone() }).ok()?;
+    let anywhere = setting_of(
+        base,
+        &Namespace {
+            jurisdiction: String::new(),
+            decision_making: Some(assignment.standing.ranked.candidate.strategy),
+            ..namespace.clone()
+        },
+    )
+    .ok()?;
     ranked(&anywhere).0.first().map(|best| (assignment.standing.ranked.now_ms - best.now_ms).max(0.0))
 }
 

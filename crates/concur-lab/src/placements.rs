@@ -10,6 +10,8 @@ use crate::text::{counted, infeasible, list, ms, time};
 use concur::{DecisionMaking, Invalid};
 use concur_core::{Delay, Phase, QuorumRule, ReplicaSet};
 
+/// The most placements that a search evaluates.
+pub(crate) const PLACEMENTS_MAX: f64 = 400_000.0;
 /// How many candidates of each strategy, quorum and number of replicas are kept.
 const KEPT: usize = 400;
 
@@ -86,7 +88,9 @@ pub(crate) fn explain_infeasible(setting: &Setting<'_>) -> Invalid {
         return infeasible(
             "goals.write_latency",
             what,
-            format!("write `write_latency = \"{best_ms} ms\"`, or allow more regions under `[candidates]`"),
+            format!(
+                "write `write_latency = \"{best_ms} ms\"` with a margin for processing and load, or allow more regions under `[candidates]`"
+            ),
         );
     }
     let (goal, replicas) = (setting.goals.regions_lost, counts(setting).into_iter().max().unwrap_or_default());

@@ -104,7 +104,7 @@ impl Places {
 }
 
 /// Adds a table of round trips to a scenario, in place of its links between the same regions. The table's sites become regions of the
-/// scenario. Where the two directions differ, their mean counts.
+/// scenario. Where the two directions differ, their mean counts. A zero stands for a direction that was not measured.
 pub fn add_topology(scenario: &mut Scenario, topology: &Topology) {
     let spelling = |site: &String| {
         let is_same = |name: &&String| identity(name) == identity(site) || name.to_lowercase() == site.to_lowercase();
@@ -114,8 +114,10 @@ pub fn add_topology(scenario: &mut Scenario, topology: &Topology) {
     let mut links = Vec::new();
     for (a, from) in names.iter().enumerate() {
         scenario.system.regions.entry(from.clone()).or_default();
-        for (b, to) in names.iter().enumerate().skip(a).filter(|(b, _)| *b != a || !topology.rtt[a][a].is_zero()) {
-            links.push(Link { between: (from.clone(), to.clone()), round_trip: (topology.rtt[a][b] + topology.rtt[b][a]) / 2 });
+        for (b, to) in names.iter().enumerate().skip(a) {
+            let (there, back) = (topology.rtt[a][b], topology.rtt[b][a]);
+            let round_trip = if there.min(back).is_zero() { there.max(back) } else { (there + back) / 2 };
+            links.extend((!round_trip.is_zero()).then(|| Link { between: (from.clone(), to.clone()), round_trip }));
         }
     }
     let table = RoundTrips::new(&links);

@@ -28,7 +28,7 @@ pub const PICTURES: [(&str, Draw); 10] = [
     ("flip", |comparison| Ok(Box::new(ConfirmedCrossovers(comparison.flip())))),
     ("who-pays", |comparison| Ok(Box::new(Annotated { picture: comparison.who_pays(), note: "These are mean latencies.".into() }))),
     ("tail", |comparison| Ok(Box::new(Annotated { picture: comparison.tail(), note: comparison.tail_note() }))),
-    ("fault", |comparison| Ok(Box::new(comparison.fault()?))),
+    ("fault", |comparison| Ok(Box::new(Annotated { picture: comparison.fault()?, note: failures::PROBE_NOTE.into() }))),
     ("knee", |comparison| Ok(Box::new(Annotated { picture: comparison.knee(), note: latencies::MACHINE_NOTE.into() }))),
     ("lanes", |comparison| Ok(Box::new(Annotated { picture: comparison.lanes()?, note: "Only distance takes time here.".into() }))),
     ("replicas", |comparison| Ok(Box::new(Annotated { picture: comparison.replicas(), note: comparison.replicas_note() }))),

@@ -4,15 +4,13 @@ use crate::comparison::Comparison;
 use crate::curve::{AXES, Curve, RUNS_EACH, affordable};
 use crate::namespaces::{assign, constrained, reserve};
 use crate::parallel::Progress;
-use crate::placements::{Ranked, explain_infeasible, placement_count, ranked};
+use crate::placements::{PLACEMENTS_MAX, Ranked, explain_infeasible, placement_count, ranked};
 use crate::race::{Runner, SearchError};
 use crate::setting::Setting;
 use crate::text::{approximate, over_limit};
 use concur::{Invalid, Scenario};
 use std::sync::OnceLock;
 
-/// The most placements that the closed forms evaluate.
-const PLACEMENTS_MAX: f64 = 400_000.0;
 /// About how many runs a search takes, for progress reports: for the default namespace, and for each other one.
 const RUNS: (usize, usize) = (60, 12);
 

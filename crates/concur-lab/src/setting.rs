@@ -222,16 +222,14 @@ fn check_limits(scenario: &Scenario) -> Result<(), Invalid> {
     let workloads =
         std::iter::once(&scenario.workload).chain(scenario.namespaces.iter().filter_map(|namespace| namespace.workload.as_ref()));
     let value_bytes = workloads.map(|workload| workload.value_bytes).max().unwrap_or_default();
+    let request_bytes_max = scenario.system.limits.request_bytes_max;
+    if value_bytes > request_bytes_max {
+        let what = format!("a value has {value_bytes} bytes, and the system rejects requests of more than {request_bytes_max}");
+        return Err(infeasible("workload.value_bytes", what, "raise `limits.request_bytes_max`"));
+    }
     let limits = [
         ("failure", scenario.fears.len(), FAILURES_MAX, "failure scenarios", "keep the most likely ones"),
         ("namespace", scenario.system.namespaces.len(), NAMESPACES_MAX, "namespaces", "keep one namespace for each kind of data"),
-        (
-            "workload.value_bytes",
-            value_bytes,
-            scenario.system.limits.request_bytes_max,
-            "bytes in a value",
-            "raise `limits.request_bytes_max`",
-        ),
     ];
     match limits.into_iter().find(|(_, count, limit, ..)| count > limit) {
         Some((field, count, limit, what, fix)) => {

@@ -36,6 +36,10 @@ pub(crate) fn list(items: impl IntoIterator<Item = impl Into<String>>, conjuncti
     }
 }
 
+pub(crate) fn capitalized(text: &str) -> String {
+    text.char_indices().map(|(index, letter)| if index == 0 { letter.to_ascii_uppercase() } else { letter }).collect()
+}
+
 /// "1 replica", "3 replicas".
 pub(crate) fn counted(count: usize, plural: &str) -> String {
     Unit::Of(plural.into()).text(count as f64)

@@ -4,11 +4,10 @@ use crate::comparison::Comparison;
 use crate::curve::{Axis, Crossover};
 use crate::placements::ranked;
 use crate::result::{LatencySummary, Recommendation, SearchResult};
-use crate::setting::{DEFAULT_NAMESPACE, Setting};
+use crate::setting::Setting;
 use crate::standing::Standing;
-use crate::text::{approximate, counted, list, ms, percent, time, time_difference};
-use concur::regions::{self, CloudRegion};
-use concur::{Api, Candidates, Order, RoundTripSource, RoundTrips, Scenario, System};
+use crate::text::{approximate, capitalized, counted, list, percent, time};
+use concur::{Member, Order, RoundTripSource};
 
 /// The most regions that a sentence lists as estimated.
 const ESTIMATES_LISTED_MAX: usize = 4;
@@ -34,11 +33,9 @@ impl Comparison<'_> {
     }
 
     fn sentences(&self, recommendations: &[Recommendation]) -> Vec<String> {
-        let others = self.assignments.iter().map(|assignment| (&assignment.setting, &assignment.standing));
-        let groups = std::iter::once((&self.setting, self.best())).chain(others).zip(recommendations);
-        let mut verdict: Vec<String> =
-            groups.flat_map(|((setting, standing), recommendation)| warnings(setting, standing, recommendation)).collect();
-        verdict.push(self.what_to_run());
+        let mut verdict = self.warnings(recommendations);
+        verdict.push(self.what_to_run(recommendations));
+        verdict.extend(self.changed_members());
         verdict.push(self.what_clients_get(&recommendations[0]));
         if self.best().ranked.candidate.order == Order::PerKey {
             verdict.push(
@@ -57,16 +54,36 @@ impl Comparison<'_> {
         verdict
     }
 
-    fn what_to_run(&self) -> String {
+    /// The members of the file that the recommendation removes, and those that it adds.
+    fn changed_members(&self) -> Option<String> {
+        let (before, after) = (&self.setting.scenario.system.members, self.system().members);
+        let missing = |from: &[Member], among: &[Member]| {
+            list(
+                from.iter().filter(|member| among.iter().all(|other| other.name != member.name)).map(|member| format!("`{}`", member.name)),
+                "and",
+            )
+        };
+        let (removed, added) = (missing(before, &after), missing(&after, before));
+        let changes = [
+            (!removed.is_empty()).then(|| format!("removes {removed}")),
+            (!added.is_empty()).then(|| format!("adds {added}, at 127.0.0.1 until you set real addresses")),
+            before.iter().any(|member| member.weight != 1).then(|| "gives every member the weight 1".into()),
+        ];
+        let changes = list(changes.into_iter().flatten(), "and");
+        (!before.is_empty() && !changes.is_empty()).then(|| format!("Compared with the file's members, this {changes}."))
+    }
+
+    fn what_to_run(&self, recommendations: &[Recommendation]) -> String {
+        let is_alike = recommendations.iter().all(|other| other.regions == recommendations[0].regions);
+        let subject = if is_alike { "It" } else { "The default namespace" };
         let candidate = &self.best().ranked.candidate;
         let tolerated = match candidate.quorum_system().tolerates() {
-            0 => "It tolerates no failed replica.".into(),
-            count if candidate.critical_regions().is_empty() => {
-                format!("It survives the loss of any one region, or of any {}.", counted(count, "replicas"))
-            }
-            count => format!("It tolerates {}.", counted(count, "failed replicas")),
+            0 => "tolerates no failed replica".into(),
+            count if !candidate.critical_regions().is_empty() => format!("tolerates {}", counted(count, "failed replicas")),
+            1 => "survives the loss of any one region".into(),
+            count => format!("survives the loss of any one region, or of any {count} replicas"),
         };
-        format!("Run {}. {}", system_phrase(&self.setting, self.best()), tolerated.replace(", or of any 1 replica", ""))
+        format!("Run {}. {subject} {tolerated}.", system_phrase(&self.setting, self.best()))
     }
 
     fn what_clients_get(&self, recommendation: &Recommendation) -> String {
@@ -170,6 +187,7 @@ impl Comparison<'_> {
             let affected: Vec<usize> = (0..places.names.len()).filter(is_affected).collect();
             let names_regions = matches!(kind, RoundTripSource::Estimated { .. })
                 && kinds.len() > 1
+                && sources.iter().all(|(a, b, source)| *source != kind || affected.contains(a) || affected.contains(b))
                 && (1..=ESTIMATES_LISTED_MAX).contains(&affected.len());
             if names_regions { format!("{kind} for {}", places.list(&affected, "and")) } else { kind.to_string() }
         };
@@ -193,10 +211,6 @@ fn latency_phrase(recommendation: &Recommendation) -> String {
     if phrases.is_empty() { "no operation was answered in the simulation".into() } else { phrases.join("; ") }
 }
 
-fn capitalized(text: &str) -> String {
-    text.char_indices().map(|(index, letter)| if index == 0 { letter.to_ascii_uppercase() } else { letter }).collect()
-}
-
 fn namespace_sentence(setting: &Setting<'_>, standing: &Standing, recommendation: &Recommendation) -> String {
     let (name, system, latencies) = (&recommendation.namespace, system_phrase(setting, standing), latency_phrase(recommendation));
     let mut text = match recommendation.serves_etcd_api {
@@ -211,85 +225,4 @@ fn namespace_sentence(setting: &Setting<'_>, standing: &Standing, recommendation
         text += &format!(" Its data stays in the jurisdiction {jurisdiction}{}.", cost.unwrap_or_default());
     }
     text
-}
-
-/// The ways in which a namespace's recommendation defeats the scenario's purpose.
-fn warnings(setting: &Setting<'_>, standing: &Standing, recommendation: &Recommendation) -> Vec<String> {
-    let candidate = &standing.ranked.candidate;
-    let subject = if setting.namespace == DEFAULT_NAMESPACE { "the system".into() } else { format!("`{}`", setting.namespace) };
-    let mut warnings = Vec::new();
-    let critical = candidate.critical_regions();
-    if !critical.is_empty() {
-        warnings.push(format!("Losing {} stops {subject}: {}", setting.places.list(&critical, "or"), cause_and_remedy(setting, standing)));
-    }
-    for lost in setting.losses.iter().filter(|lost| !candidate.survives(lost) && !lost.iter().any(|region| critical.contains(region))) {
-        warnings.push(format!("Losing {} together stops {subject}.", setting.places.list(lost, "and")));
-    }
-    if let Some(goal_ms) = setting.goals.write_latency.map(ms) {
-        let (idle_ms, missed) =
-            (setting.slowest_write_ms(candidate), format!("{} misses the write latency of {}", capitalized(&subject), time(goal_ms)));
-        match recommendation.writes {
-            _ if idle_ms > goal_ms => warnings.push(format!("{missed}: with these members, its slowest region needs {}.", time(idle_ms))),
-            Some(writes) if writes.p99_ms > goal_ms => {
-                warnings.push(format!("{missed} under this workload: its p99 is {}.", time(writes.p99_ms)))
-            }
-            _ => {}
-        }
-    }
-    let timeout_ms = ms(setting.scenario.system.timeouts.request);
-    if standing.quantile_ms(0.99) > timeout_ms {
-        warnings.push(format!("This workload overloads {subject}: its p99 exceeds the request timeout of {}.", time(timeout_ms)));
-    }
-    if setting.workload.api == Some(Api::Etcd) && !recommendation.serves_etcd_api {
-        warnings.push(format!(
-            "Clients of the etcd API cannot reach `{}`: that API serves one namespace, and it is another.",
-            setting.namespace
-        ));
-    }
-    warnings
-}
-
-fn cause_and_remedy(setting: &Setting<'_>, standing: &Standing) -> String {
-    match standing.ranked.candidate.regions()[..] {
-        [_] => "all its replicas are there. Surviving the loss of a region takes three regions; add them under `[candidates]`.".into(),
-        [a, b] => {
-            let remedy =
-                third_region(setting, standing, [a, b]).map_or("Add a third region under `[candidates]`.".into(), |(region, cost_ms)| {
-                    format!(
-                        "With a voter in a third region, {region}, it would survive the loss of any one, at {} on the mean.",
-                        time_difference(cost_ms)
-                    )
-                });
-            format!("two regions cannot survive the loss of either. {remedy}")
-        }
-        _ => "the other replicas are no quorum. `regions_lost = 1` under `[goals]` rules that out.".into(),
-    }
-}
-
-/// The best third region of the same provider and jurisdiction, and by how many ms it changes the mean latency.
-fn third_region(setting: &Setting<'_>, standing: &Standing, used: [usize; 2]) -> Option<(&'static str, f64)> {
-    let (names, candidate, links) = (&setting.places.names, &standing.ranked.candidate, &setting.scenario.system.links);
-    let [first, second] = [regions::find(&names[used[0]])?, regions::find(&names[used[1]])?];
-    // Sovereign clouds need accounts of their own.
-    let is_separate = |region: &CloudRegion| ["cn-", "us-gov-", "eusc-"].iter().any(|prefix| region.id.starts_with(prefix));
-    let is_allowed = |region: &&CloudRegion| {
-        let is_lawful = setting.jurisdiction.is_empty() || region.is_in(&setting.jurisdiction);
-        region.provider == first.provider && ![first, second].contains(region) && is_lawful && !is_separate(region)
-    };
-    let evaluate = |third: &'static CloudRegion| {
-        let regions = [first.id, second.id, third.id].map(String::from).to_vec();
-        let scenario = Scenario {
-            system: System { links: links.clone(), ..System::default() },
-            clients: setting.clients.iter().map(|&(place, share)| (names[place].clone(), share)).collect(),
-            candidates: Candidates { regions, replicas: vec![3], strategies: vec![candidate.strategy], order: Some(candidate.order) },
-            workload: setting.workload.clone(),
-            ..Scenario::default()
-        };
-        let best = ranked(&Setting::new(&scenario).ok()?).0.into_iter().next()?;
-        let is_estimate = matches!(RoundTrips::new(links).between(first.id, third.id)?.source, RoundTripSource::Estimated { .. });
-        Some((is_estimate, best, third.id))
-    };
-    let options = regions::all().iter().filter(is_allowed).filter_map(evaluate);
-    let (_, best, id) = options.min_by(|a, b| a.0.cmp(&b.0).then(a.1.score().total_cmp(&b.1.score())))?;
-    Some((id, best.now_ms - standing.ranked.now_ms))
 }

@@ -135,6 +135,7 @@ impl Fault {
         let stops = if still.iter().all(|index| rate(index) < 0.02) { "stops" } else { "nearly stops" };
         let effect = match () {
             () if still.len() == during.len() => stops.into(),
+            () if left < 0.02 && time >= 0.9 * (ends - span.from_s) => "stops for as long as that lasts".into(),
             () if !still.is_empty() => format!("{stops} for {}", Unit::Milliseconds.text(time * 1e3)),
             () if left < 0.95 => format!("goes on at {} of its rate", Unit::Share.text(left)),
             () => "goes on".into(),

@@ -23,6 +23,8 @@ pub struct Prediction {
     pub regions_survived: Vec<String>,
     /// The system stops without any one of these regions.
     pub regions_needed: Vec<String>,
+    /// Each other namespace that stops without a region whose loss the default one survives, with those regions.
+    pub namespaces_needing: Vec<(String, Vec<String>)>,
     /// Write latencies; empty unless the round trips between all members' regions are known.
     pub latencies: Vec<Latency>,
     /// The member that leads for these latencies, if the strategy has leaders: the one that the system prefers, or else the best one.
@@ -58,6 +60,13 @@ pub(crate) fn predict(system: &System) -> Prediction {
         let left = quorums.voters.minus(lost);
         let survives = quorums.is_quorum(Phase::Prepare, left) && quorums.is_quorum(Phase::Accept, left);
         if survives { &mut prediction.regions_survived } else { &mut prediction.regions_needed }.push(region);
+    }
+    for namespace in &system.namespaces {
+        let own = system.namespace_quorums(namespace);
+        let stops = |lost: &ReplicaSet| [Phase::Prepare, Phase::Accept].iter().any(|phase| !own.is_quorum(*phase, own.voters.minus(*lost)));
+        let needed = regions(system).into_iter().filter(|(region, lost)| prediction.regions_survived.contains(region) && stops(lost));
+        let needed: Vec<String> = needed.map(|(region, _)| region).collect();
+        prediction.namespaces_needing.extend((!needed.is_empty()).then(|| (namespace.name.clone(), needed)));
     }
     if let Some((table, source)) = round_trips(system) {
         prediction.source = Some(source);

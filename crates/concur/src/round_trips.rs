@@ -44,9 +44,9 @@ pub enum RoundTripSource {
         /// Its month, such as "June 2020".
         date: &'static str,
     },
-    /// A linear function of the distance, fitted to the measurements.
+    /// The measurement between the nearest measured regions, scaled by a linear function of the distance.
     Estimated {
-        /// Nine in ten measured round trips differ from their estimate by at most this share of it.
+        /// Nine in ten measured round trips, each estimated without its two regions, differ from their estimate by at most this share.
         error_percent: u32,
     },
 }
@@ -66,7 +66,7 @@ impl<'s> RoundTrips<'s> {
         let (a, b) = (regions::find(a)?, regions::find(b).filter(|_| a != b)?);
         let (ms, source) = match MEASURED.get(&(a.id, b.id)) {
             Some(&ms) => (ms, RoundTripSource::Measured { date: MEASURED_IN }),
-            None => (FIT.estimate_ms(a.distance_km(b)).round(), RoundTripSource::Estimated { error_percent: FIT.error_percent }),
+            None => (estimate_ms(a, b, &[]).round(), RoundTripSource::Estimated { error_percent: *ERROR_PERCENT }),
         };
         Some(RoundTrip { time: Duration::from_micros((ms * 1e3).round() as u64), source })
     }
@@ -110,7 +110,6 @@ fn measurements() -> impl Iterator<Item = ((&'static str, &'static str), f64)> {
 struct Fit {
     base_ms: f64,
     ms_per_km: f64,
-    error_percent: u32,
 }
 
 static FIT: LazyLock<Fit> = LazyLock::new(|| {
@@ -121,11 +120,36 @@ static FIT: LazyLock<Fit> = LazyLock::new(|| {
     let weight = sum(&|_, _| 1.0);
     let (mean_km, mean_ms) = (sum(&|km, _| km) / weight, sum(&|_, ms| ms) / weight);
     let ms_per_km = sum(&|km, ms| (km - mean_km) * (ms - mean_ms)) / sum(&|km, _| (km - mean_km).powi(2));
-    let fit = Fit { base_ms: mean_ms - ms_per_km * mean_km, ms_per_km, error_percent: 0 };
-    let mut errors: Vec<f64> = points.iter().map(|&(km, ms)| (ms / fit.estimate_ms(km) - 1.0).abs()).collect();
-    errors.sort_by(f64::total_cmp);
-    Fit { error_percent: errors.get(errors.len() * 9 / 10).map_or(100, |error| (error * 100.0).round() as u32), ..fit }
+    Fit { base_ms: mean_ms - ms_per_km * mean_km, ms_per_km }
 });
+
+/// The regions of each table of measurements.
+static MEASURED_REGIONS: LazyLock<[Vec<&CloudRegion>; 2]> =
+    LazyLock::new(|| TABLES.map(|table| table.lines().filter_map(|line| regions::find(line.split_once(',')?.0)).collect()));
+
+static ERROR_PERCENT: LazyLock<u32> = LazyLock::new(|| {
+    let error = |((a, b), ms): ((&str, &str), f64)| Some((ms / estimate_ms(regions::find(a)?, regions::find(b)?, &[a, b]) - 1.0).abs());
+    let mut errors: Vec<f64> = measurements().filter_map(error).collect();
+    errors.sort_by(f64::total_cmp);
+    errors.get(errors.len() * 9 / 10).map_or(100, |error| (error * 100.0).round() as u32)
+});
+
+/// Cables take detours that distance does not show, so an estimate follows the measured route between the two regions' nearest
+/// neighbours, if those are nearer to them than they are to each other.
+fn estimate_ms(a: &CloudRegion, b: &CloudRegion, ignored: &[&str]) -> f64 {
+    let km = a.distance_km(b);
+    let route = |table: &Vec<&'static CloudRegion>| {
+        let nearest = |to: &CloudRegion| {
+            let others = table.iter().filter(|region| !ignored.contains(&region.id)).map(|region| (region.distance_km(to), *region));
+            others.min_by(|x, y| x.0.total_cmp(&y.0))
+        };
+        let ((a_km, near_a), (b_km, near_b)) = (nearest(a)?, nearest(b)?);
+        let measured_ms = MEASURED.get(&(near_a.id.min(near_b.id), near_a.id.max(near_b.id)))?;
+        (a_km + b_km < km / 2.0).then(|| (a_km + b_km, measured_ms / FIT.estimate_ms(near_a.distance_km(near_b))))
+    };
+    let detour = MEASURED_REGIONS.iter().filter_map(route).min_by(|x, y| x.0.total_cmp(&y.0)).map_or(1.0, |(_, detour)| detour);
+    FIT.estimate_ms(km) * detour
+}
 
 impl Fit {
     fn estimate_ms(&self, km: f64) -> f64 {
@@ -152,6 +176,14 @@ mod tests {
     fn every_measured_region_is_in_the_catalog() {
         assert_eq!(MEASURED.len(), 19 * 18 / 2 + 20 * 19 / 2);
         assert!(MEASURED.keys().all(|(a, b)| regions::find(a).is_some() && regions::find(b).is_some()));
+    }
+
+    #[test]
+    fn estimates_follow_the_routes_of_measured_neighbours() {
+        let ms = |to: &str| RoundTrips::new(&[]).between("frankfurt", to).unwrap().time.as_millis();
+        for neighbour in ["osaka", "seoul", "japaneast"] {
+            assert!(ms(neighbour).abs_diff(ms("tokyo")) < 40, "{neighbour}: {} ms", ms(neighbour));
+        }
     }
 
     #[test]

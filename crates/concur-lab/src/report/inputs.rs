@@ -70,6 +70,7 @@ impl Comparison<'_> {
             ("Failures".into(), or_else(losses.into_iter().chain(setting.harms.iter().map(|fault| fault.says(places))).collect(), "none")),
             ("Goals".into(), or_else(goals.into_iter().flatten().collect(), "none")),
             ("Bandwidth".into(), or_else(bandwidths.collect(), "unlimited")),
+            ("Settings".into(), self.settings()),
         ];
         for setting in self.assignments.iter().filter(|assignment| !assignment.is_added).map(|assignment| &assignment.setting) {
             let jurisdiction =
@@ -78,6 +79,20 @@ impl Comparison<'_> {
                 .push((format!("Namespace {}", setting.namespace), format!("{}; {}{jurisdiction}", clients(setting), workload(setting))));
         }
         Inputs { entries }
+    }
+
+    /// The settings of the recommended system that the simulator reads.
+    fn settings(&self) -> String {
+        let concur::System { timeouts, limits, network, .. } = self.system();
+        let is_thrifty = matches!(network, concur::Network::Stream { volume: concur::Volume::Thrifty, .. });
+        format!(
+            "a heartbeat of {}, an election timeout of {}, `batches_in_flight_max = {}`, `pending_commands_max = {}`, messages to {}",
+            time(ms(timeouts.heartbeat)),
+            time(ms(timeouts.election)),
+            limits.batches_in_flight_max,
+            limits.pending_commands_max,
+            if is_thrifty { "a quorum" } else { "all voters" }
+        )
     }
 
     /// The round trips between all regions, with the estimates marked.

@@ -86,7 +86,11 @@ fn check_loss_sentences(verdict: &[String], system: &System) {
     let stated = verdict.iter().find_map(|sentence| Some(sentence.strip_prefix("Losing ")?.split_once(" stops the system")?.0));
     let stated = stated.into_iter().flat_map(|names| names.split(" or ")).flat_map(|names| names.split(", "));
     assert_eq!(identities(stated), identities(needed.iter().map(String::as_str)));
-    assert_eq!(verdict.iter().any(|sentence| sentence.contains("It survives the loss of any one region")), needed.is_empty());
+    assert_eq!(verdict.iter().any(|sentence| sentence.contains(" survives the loss of any one region")), needed.is_empty());
+    for (namespace, regions) in system.predict().namespaces_needing {
+        let sentence = verdict.iter().find(|sentence| sentence.contains(&format!(" stops `{namespace}`"))).unwrap();
+        assert!(regions.iter().all(|region| sentence.contains(region)), "{sentence}");
+    }
     assert!(needed.is_empty() || verdict[0].starts_with("Losing "));
 }
 

@@ -138,7 +138,9 @@ fn all_six_read_levels_are_simulated() {
 fn own_round_trips_replace_the_catalog_and_estimates_are_marked() {
     let mut scenario =
         Scenario::from_toml(&format!("{RAFT}clients = {{ Frankfurt = 1, eu-central-1 = 1, seoul = 1, basement = 1 }}")).unwrap();
-    add_topology(&mut scenario, &Topology::parse("site,frankfurt,Seoul,Basement\nfrankfurt,0,8,4\nSeoul,12,0,6\nBasement,4,6,0").unwrap());
+    add_topology(&mut scenario, &Topology::parse("site,frankfurt,Seoul,Basement\nfrankfurt,0,8,4\nSeoul,12,0,6\nBasement,0,0,0").unwrap());
+    let round_trips_ms: Vec<u128> = scenario.system.links.iter().map(|link| link.round_trip.as_millis()).collect();
+    assert_eq!(round_trips_ms, [10, 4, 6]);
     let result = try_search(&scenario).unwrap();
     let shares: Vec<f64> = result.recommendations[0].by_region.iter().map(|region| region.share).collect();
     assert_eq!(shares, [0.5, 0.25, 0.25]);
@@ -174,4 +176,31 @@ fn pictures_agree_with_the_verdict_and_with_each_other() {
     let lanes = comparison.lanes().unwrap().answer();
     assert!(lanes.contains("messages in a row"), "{lanes}");
     assert!(comparison.knee().answer().starts_with("Load doubles the median latency at"));
+}
+
+#[test]
+fn correlated_regions_removed_members_and_combined_load_are_reported() {
+    let has = |text: &str, fragment: &str| {
+        let verdict = search(&format!("{RAFT}{text}")).verdict;
+        assert!(verdict.iter().any(|sentence| sentence.contains(fragment)), "{verdict:#?}");
+    };
+    has("clients = { frankfurt = 1, \"gcp:frankfurt\" = 1, \"azure:frankfurt\" = 1 }", "One disaster can stop the system");
+    has(&format!("{THREE}members = [{{ name = \"far\", region = \"sydney\", peer = \"127.0.0.1:1\" }}]"), "removes `far` and adds `n1-");
+    has(
+        &format!("{THREE}workload = {{ rate = 30000 }}\nnamespace = [{{ name = \"a\", workload = {{ rate = 30000 }} }}]"),
+        "Together the namespaces need",
+    );
+}
+
+#[test]
+fn percentages_are_shares_beside_weights() {
+    let scenario = Scenario::from_toml("clients = { a = \"50 %\", b = 3, c = 1 }").unwrap();
+    assert_eq!(scenario.clients.iter().map(|(_, share)| *share).collect::<Vec<_>>(), [0.5, 0.375, 0.125]);
+}
+
+#[test]
+fn fatal_loss_is_not_shown_as_a_pause() {
+    let scenario = Scenario::from_toml(&format!("{RAFT}clients = {{ ireland = 2, virginia = 1 }}")).unwrap();
+    let answer = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().fault().unwrap().answer();
+    assert_eq!(answer, "When ireland is lost, raft stops for as long as that lasts.");
 }

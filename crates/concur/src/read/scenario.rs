@@ -83,15 +83,22 @@ impl<'t> Reading<'t> {
 
     /// Regions, and how many clients are there compared with the others.
     fn shares(&mut self, section: &Section<'t>) -> Vec<(String, f64)> {
-        let mut shares = Vec::new();
+        let (mut shares, mut weights) = (Vec::new(), Vec::new());
         for (name, value) in section.table {
             let field = section.field(name.get_ref());
             self.spans.insert(field.clone(), value.span());
             match number(value.get_ref()).filter(|share| (0.0..=CLIENTS_MAX).contains(share)) {
-                Some(share) => shares.push((name.get_ref().to_string(), share)),
+                Some(share) if value.get_ref().as_str().is_some_and(|text| text.contains('%')) => {
+                    shares.push((name.get_ref().to_string(), share))
+                }
+                Some(weight) => weights.push((name.get_ref().to_string(), weight)),
                 None => self.mistyped(field, "a number of clients, or a share such as \"30 %\""),
             }
         }
+        // Beside percentages, plain weights divide the rest.
+        let [stated, total] = [&shares, &weights].map(|entries| entries.iter().map(|(_, number)| number).sum::<f64>());
+        let scale = if stated > 0.0 && stated < 1.0 && total > 0.0 { (1.0 - stated) / total } else { 1.0 };
+        shares.extend(weights.into_iter().map(|(name, weight)| (name, weight * scale)));
         // A file that names a region twice is no TOML, so the order of the names says all.
         shares.sort_by(|a, b| a.0.cmp(&b.0));
         shares
