@@ -121,7 +121,7 @@ fn sessions_expire_by_logged_time() {
 #[test]
 fn open_session_does_not_slow_commands_in_a_partial_order() {
     let is_fast = |setup: &Setup| setup.order == concur_core::Ordering::Partial && setup.strategy.traits.delay == concur_core::Delay::Fast;
-    for setup in setups(3).into_iter().filter(is_fast) {
+    for setup in setups(3).filter(is_fast) {
         let one_way = Duration::from_millis(30);
         let mut pump = ready(Setup { one_way, timeout_factor: 5, keeps_time: false, ..setup });
         open(&mut pump, 0);
