@@ -4,6 +4,7 @@
 //! itself shows is looked at: the disk and the network come when a node starts.
 
 use crate::regions::identity;
+use crate::spelling::nearest;
 use crate::{Finding, Invalid, Network, Order, Prediction, Quorums, RoundTripSource, System};
 use concur_core::{Family, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, show_duration as show};
 use std::collections::BTreeMap;
@@ -23,29 +24,6 @@ pub(crate) fn check(system: &System) -> Vec<Finding> {
         look(system, &mut findings);
     }
     findings
-}
-
-/// The word that was probably meant, if one is near enough.
-pub(crate) fn nearest<'w>(word: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
-    let word = word.to_lowercase();
-    let near = words.into_iter().map(|w| (distance(&word, &w.to_lowercase()), w)).min()?;
-    (near.0 <= 1 + word.len() / 4).then_some(near.1)
-}
-
-/// How many letters must be added, removed or changed (Levenshtein 1966).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let change = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = change.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// The largest value of `limits.request_bytes_max`.

@@ -44,6 +44,7 @@ mod scenario;
 mod security;
 #[cfg(feature = "serve")]
 mod serve;
+mod spelling;
 mod store;
 mod system;
 mod write;

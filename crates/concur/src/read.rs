@@ -5,7 +5,8 @@
 
 mod scenario;
 
-use crate::check::{self, nearest};
+use crate::check;
+use crate::spelling::nearest;
 use crate::{Bandwidth, Execution, Security, TlsOptions, Transport, Version, Volume};
 use crate::{
     Finding, Invalid, Level, Link, Member, Namespace, Network, Order, PeerManagement, Place, Prediction, Quorums, Region, Scenario, System,

@@ -54,7 +54,7 @@ pub fn find(name: &str) -> Option<&'static CloudRegion> {
 
 /// The name of the catalog that a misspelt one probably means.
 pub fn suggest(name: &str) -> Option<&'static str> {
-    crate::check::nearest(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
+    crate::spelling::nearest(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
 }
 
 /// The name that all spellings of a region share: its id in the catalog, or else the name itself.

@@ -24,7 +24,10 @@ fn generate(into: &Path) {
     let root = PathBuf::from(PROTO_CRATE).join("proto");
     let files = PROTOS.iter().map(|name| root.join(name));
     let set = protox::compile(files, [&root]).expect("the .proto files compile");
-    tonic_prost_build::configure().bytes(".").out_dir(into).compile_fds(set).expect("the compiled files generate");
+    // Released programs may rely on these traits, which prost does not derive for a message with a list of messages.
+    let keep_traits = |builder: tonic_prost_build::Builder, name: &str| builder.type_attribute(name, "#[derive(Eq, Hash)]");
+    let builder = [".concur.peer.v1.Hello", ".concur.peer.v1.Frames"].into_iter().fold(tonic_prost_build::configure(), keep_traits);
+    builder.bytes(".").out_dir(into).compile_fds(set).expect("the compiled files generate");
 }
 
 /// The descriptors of what clients speak: without the peers' streams, and without the comments.
