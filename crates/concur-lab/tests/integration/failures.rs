@@ -1,11 +1,11 @@
-//! Everything that a file can fear is tried.
+//! Every kind of failure scenario is simulated.
 
 use concur::Scenario;
 use concur_lab::{Fault, Search};
 
 const REGIONS: &str = "[clients]\nvirginia = 2\noregon = 1\nireland = 1\n[candidates]\nreplicas = [3]\n[workload]\nclients = 8\n";
 
-/// The mean latency of the recommended system every day, and under the first thing that is feared besides losses.
+/// The mean latency of the recommended system when healthy, and under the first fault that is no loss.
 fn latencies(fears: &str, says: &str) -> (f64, f64) {
     let scenario = Scenario::from_toml(&format!("{REGIONS}{fears}")).expect("it is sound");
     let found = Search::new(&scenario).expect("it can be looked into").seeds(1).run().expect("somebody wins");
