@@ -1,7 +1,5 @@
 //! The Maintenance service.
 
-use std::collections::BTreeSet;
-
 use concur_kv::{Alarm, AlarmKind, Answer, Command, HashAnswer, Query, Reply, Revision};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -12,14 +10,12 @@ use tonic::{Request, Response, Status};
 
 use super::{Caller, ETCD_VERSION, Etcd, errors, kv_error, reads_all, refused, unexpected};
 use crate::handle::Level;
-use crate::handle::store::{Member, Refusal};
+use crate::handle::store::Refusal;
 use crate::metrics::Call;
 
 /// JSON leaves a 0 out, so from this feature level on a store without keys has the hash of etcd's empty store.
 const NONZERO_HASH_LEVEL: u32 = 4;
 const EMPTY_HASH: u32 = 1_084_519_789;
-/// The alarm that the store arms by itself. It belongs to no member, and etcd's clients expect one.
-const QUOTA_ALARM: Alarm = Alarm { member: 0, kind: AlarmKind::NoSpace };
 
 #[tonic::async_trait]
 impl Maintenance for Etcd {
@@ -102,28 +98,25 @@ impl Etcd {
             Err(_) => return Err(Status::invalid_argument("concur: there is no such alarm")),
         };
         let alarm = kind.map(|kind| Alarm { member: request.member_id, kind });
-        let action = AlarmAction::try_from(request.action);
-        let action = action.map_err(|_| Status::invalid_argument("concur: alarms are listed, activated or deactivated"))?;
-        let holder = quota_alarm_holder(&self.store.status().await.map_err(refused)?.members);
-        let (revision, alarms) = match (action, alarm) {
-            (AlarmAction::Activate, Some(alarm)) => self.set_alarm(Command::AlarmArm { alarm }, &caller).await?,
-            (AlarmAction::Deactivate, Some(alarm)) => {
-                let (mut revision, mut alarms) = self.set_alarm(Command::AlarmDisarm { alarm }, &caller).await?;
-                if alarm == (Alarm { member: holder, ..QUOTA_ALARM }) {
-                    let disarmed;
-                    (revision, disarmed) = self.set_alarm(Command::AlarmDisarm { alarm: QUOTA_ALARM }, &caller).await?;
-                    alarms.extend(disarmed);
-                }
-                (revision, alarms)
-            }
-            _ => match self.ask(Query::Alarms, Level::Strong, &caller).await? {
+        let command = match (AlarmAction::try_from(request.action), alarm) {
+            (Ok(AlarmAction::Activate), Some(alarm)) => Some(Command::AlarmArm { alarm }),
+            (Ok(AlarmAction::Deactivate), Some(alarm)) => Some(Command::AlarmDisarm { alarm }),
+            (Ok(_), _) => None,
+            (Err(_), _) => return Err(Status::invalid_argument("concur: alarms are listed, activated or deactivated")),
+        };
+        let (revision, alarms) = match command {
+            Some(command) => match self.execute(command, &caller).await? {
+                Reply::Alarms { revision, alarms } => (revision, alarms),
+                _ => return Err(unexpected()),
+            },
+            None => match self.ask(Query::Alarms, Level::Strong, &caller).await? {
                 Answer::Alarms { revision, alarms } => (revision, alarms),
                 _ => return Err(unexpected()),
             },
         };
         // Arming or disarming the alarm type `NONE` changes nothing and lists nothing.
         let listed = request.action == AlarmAction::Get as i32 || kind.is_some();
-        let alarms = if listed { shown_alarms(&alarms, holder) } else { BTreeSet::new() };
+        let alarms = if listed { alarms } else { Vec::new() };
         let shown = alarms.into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).map(|alarm| pb::AlarmMember {
             member_id: alarm.member,
             alarm: match alarm.kind {
@@ -132,13 +125,6 @@ impl Etcd {
             } as i32,
         });
         Ok(Response::new(pb::AlarmResponse { header: self.header(revision), alarms: shown.collect() }))
-    }
-
-    async fn set_alarm(&self, command: Command, caller: &Caller) -> Result<(Revision, Vec<Alarm>), Status> {
-        match self.execute(command, caller).await? {
-            Reply::Alarms { revision, alarms } => Ok((revision, alarms)),
-            _ => Err(unexpected()),
-        }
     }
 
     /// etcd goes back by one minor version, and says whether it could. Here no format is tied to that version: nothing is ever under
@@ -176,8 +162,7 @@ impl Etcd {
         if node.leader == 0 {
             errors.push("etcdserver: no leader".into());
         }
-        let alarms = shown_alarms(&store.alarms, quota_alarm_holder(&node.members));
-        errors.extend(alarms.iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm_name(alarm.kind))));
+        errors.extend(store.alarms.iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm_name(alarm.kind))));
         Ok(Response::new(pb::StatusResponse {
             header: self.header(store.revision),
             version: ETCD_VERSION.into(),
@@ -213,15 +198,6 @@ impl Etcd {
         };
         Ok((answer, hash))
     }
-}
-
-/// The member whose id the quota's alarm shows: the first, so that all members show the same.
-fn quota_alarm_holder(members: &[Member]) -> u64 {
-    members.first().map_or(0, |member| member.id)
-}
-
-fn shown_alarms(alarms: &[Alarm], holder: u64) -> BTreeSet<Alarm> {
-    alarms.iter().map(|&alarm| if alarm == QUOTA_ALARM { Alarm { member: holder, ..alarm } } else { alarm }).collect()
 }
 
 /// The major and minor numbers of a version: three numbers, of which the last may be left out.

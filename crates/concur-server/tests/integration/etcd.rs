@@ -320,7 +320,7 @@ async fn members_status_alarms_and_hashes_are_reported() {
     assert!(maintenance.alarm(alarm(0, 0)).await.expect("a list").into_inner().alarms.is_empty());
 }
 
-/// The store arms the alarm by itself, and it shows a member's id; what frees space goes on, and disarming lets writes in again.
+/// The store arms the alarm by itself, for nobody in particular; what frees space goes on, and disarming lets writes in again.
 #[tokio::test]
 async fn a_full_store_refuses_what_takes_space_until_it_is_disarmed() {
     let store = concur_kv::Config { quota_bytes: 4000, ..Default::default() };
@@ -340,13 +340,9 @@ async fn a_full_store_refuses_what_takes_space_until_it_is_disarmed() {
     assert!((5..8).contains(&written), "{written}");
     let alarm = |action, member_id, alarm| pb::AlarmRequest { action, member_id, alarm };
     let listed = maintenance.alarm(alarm(0, 0, 0)).await.expect("a list").into_inner();
-    assert_eq!((listed.alarms.len(), listed.alarms[0].member_id, listed.alarms[0].alarm), (1, IDENTITY.member, 1));
+    assert_eq!((listed.alarms.len(), listed.alarms[0].member_id, listed.alarms[0].alarm), (1, 0, 1));
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
-    assert!(
-        status.errors.iter().any(|error| error.contains(&format!("memberID:{} alarm:NOSPACE", IDENTITY.member))),
-        "{:?}",
-        status.errors
-    );
+    assert!(status.errors.iter().any(|error| error.contains("alarm:NOSPACE")), "{:?}", status.errors);
     // Even what is small: a grant, a transaction that puts. One that only reads or deletes goes on.
     let mut lease = LeaseClient::new(node.channel().await);
     assert_eq!(seen(lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await), full);
@@ -363,8 +359,8 @@ async fn a_full_store_refuses_what_takes_space_until_it_is_disarmed() {
         assert!(maintenance.alarm(other).await.expect("no alarm").into_inner().alarms.is_empty());
     }
     assert_eq!(maintenance.alarm(alarm(0, 0, 1)).await.expect("a list").into_inner().alarms.len(), 1);
-    let disarmed = maintenance.alarm(alarm(2, IDENTITY.member, 1)).await.expect("it was armed").into_inner();
-    assert_eq!((disarmed.alarms.len(), disarmed.alarms[0].member_id), (1, IDENTITY.member));
+    let disarmed = maintenance.alarm(alarm(2, 0, 1)).await.expect("it was armed").into_inner();
+    assert_eq!((disarmed.alarms.len(), disarmed.alarms[0].member_id), (1, 0));
     kv.put(put("k", "1")).await.expect("a put");
 }
 

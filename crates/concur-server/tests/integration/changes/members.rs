@@ -74,13 +74,13 @@ pub(crate) async fn arms_no_alarm_without_a_kind() {
 pub(crate) async fn leaves_an_alarm_of_any_member_out_of_health() {
     let side = Side::start().await;
     let mut maintenance = MaintenanceClient::new(side.channel().await);
-    for member_id in [5, 6, 4] {
+    for member_id in [5, 6, 0] {
         maintenance.alarm(pb::AlarmRequest { action: 1, member_id, alarm: 1 }).await.expect("an alarm");
     }
     let listed = maintenance.alarm(pb::AlarmRequest::default()).await.expect("a list").into_inner();
     let mut armed: Vec<_> = listed.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
     armed.sort_unstable();
-    assert_eq!(armed, [(4, 1), (5, 1), (6, 1)]);
+    assert_eq!(armed, [(0, 1), (5, 1), (6, 1)]);
     let (status, body) = side.get("/health").await;
     assert_eq!((status, body.trim()), (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
     assert_eq!(side.get("/health?exclude=NOSPACE").await.0, 200);
