@@ -21,7 +21,7 @@ pub use import::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use snapshot::{Held, Restored, Summary, examine, look, restore};
 
 use crate::node::files::stored_namespaces;
-use crate::node::join::{Joined, later};
+use crate::node::join::{Joined, added_namespaces};
 use crate::node::{NodeError, group_id};
 use concur_core::GroupId;
 use concur_store::dir::{DataDir, DirError};
@@ -136,7 +136,7 @@ pub fn member_name(data_dir: &Path) -> Result<Option<String>, OfflineError> {
 /// The name of a group's namespace, as a data directory records it; the group's id if it does not.
 pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
     let joined = Joined::read(data_dir).ok().flatten().into_iter().flat_map(|joined| joined.groups);
-    let joined = joined.chain(later::read(data_dir).unwrap_or_default()).map(|joined| joined.namespace);
+    let joined = joined.chain(added_namespaces::read(data_dir).unwrap_or_default()).map(|joined| joined.namespace);
     let mut names = stored_namespaces(data_dir).into_iter().map(|(name, _)| name).chain(joined).chain(["default".to_owned()]);
     names.find(|name| group_id(name) == group).unwrap_or_else(|| format!("{:x}", group.0))
 }

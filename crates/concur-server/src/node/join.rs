@@ -4,9 +4,9 @@
 //! never votes unless a configuration names it. After a restart the node only asks for the namespaces that it was added to since
 //! (`later.rs`).
 
+pub(crate) mod added_namespaces;
 #[cfg(feature = "serve")]
 mod ask;
-pub(crate) mod later;
 
 use super::error::{NodeError, io};
 #[cfg(feature = "serve")]

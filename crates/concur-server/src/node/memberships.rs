@@ -52,7 +52,7 @@ pub(super) fn added(options: &NodeOptions, place: &Place, engine: &RedbEngine, h
     let is_ours = |group: &JoinedGroup| known.get(&group.id).is_none_or(|known| known.cluster_id == group.configuration.cluster_id);
     let mut listing = asking.listing_groups(place.cluster, is_ours)?;
     listing.retain(|group| !is_held(group.id));
-    options.memberships_in(&super::join::later::add(&options.data_dir, &place.name, listing)?, place, true)
+    options.memberships_in(&super::join::added_namespaces::add(&options.data_dir, &place.name, listing)?, place, true)
 }
 
 fn stored_configuration(engine: &RedbEngine, namespace: &str) -> Result<Option<Configuration>, NodeError> {

@@ -4,7 +4,7 @@ use super::error::NodeError;
 use super::ids::{hash, member_id};
 #[cfg(feature = "serve")]
 use super::join::Asking;
-use super::join::{Joined, JoinedGroup, later};
+use super::join::{Joined, JoinedGroup, added_namespaces};
 use super::peers::Me;
 #[cfg(feature = "serve")]
 use crate::auth::AuthOptions;
@@ -213,7 +213,7 @@ impl NodeOptions {
 
     /// The groups that this node takes part in, and its number in each.
     pub(crate) fn memberships(&self, place: &Place) -> Result<Vec<Membership>, NodeError> {
-        let joined_later = later::read(&self.data_dir)?;
+        let joined_later = added_namespaces::read(&self.data_dir)?;
         let mut memberships = match &place.joined {
             Some(joined) => self.memberships_in(&joined.groups, place, true)?,
             None => {

@@ -5,7 +5,7 @@
 //! this node never saw are lost. If those members came back, they would go on with a history of their own.
 
 use super::{CACHE_BYTES, FORCED_EPOCHS, OfflineError};
-use crate::node::join::{Joined, later};
+use crate::node::join::{Joined, added_namespaces};
 use crate::node::{NodeError, check_state, last_alive_ms, note_last_alive};
 use crate::random::random_run;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ fn force(data_dir: &Path, strategies: fn(&str) -> Option<Strategy>, skips_lone_v
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
     last_alive_ms.map_or(Ok(()), |wall_ms| note_last_alive(&dir, wall_ms))?;
-    let (has_joined, joined_later) = (Joined::read(dir.root())?.is_some(), later::read(dir.root())?);
+    let (has_joined, joined_later) = (Joined::read(dir.root())?.is_some(), added_namespaces::read(dir.root())?);
     let (log, mut recovered) = Log::open(dir.log_disk()?, dir.log_options()).map_err(NodeError::from)?;
     dir.note_log()?;
     check_state(&dir, recovered.shortened)?;
