@@ -13,7 +13,7 @@ fn main() {
     println!("cargo::rustc-env=CONCUR_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
 }
 
-/// The abbreviated hash of `HEAD`, followed by `.modified` if the program's sources differ from it.
+/// Returns the abbreviated hash of `PAGE_INTRO`, followed by `.modified` if the binary's sources differ from it.
 fn describe_checkout() -> Option<String> {
     // A copy of the sources inside another repository must not report that repository's commit.
     if !git(&["rev-parse", "--show-prefix"])?.is_empty() {

@@ -209,7 +209,7 @@ def taking_over(name, program=None):
     for words in (("role", "add", "reader"), ("role", "grant-permission", "reader", "read", "one/", "one0"),
                   ("user", "add", "anna:secret"), ("user", "grant-role", "anna", "reader")):
         source.ctl(*words)
-    has(f"{name}: running", "an etcd runs on", run(concur, "import", "etcd", directory, "--data-dir", new, fails=True))
+    has(f"{name}: running", "etcd is still running on", run(concur, "import", "etcd", directory, "--data-dir", new, fails=True))
     # What changes no key is not what etcd 3.4 notes down.
     for i in range(5):
         source.put(f"last{i}", "acknowledged")

@@ -1,18 +1,18 @@
-//! The measurements that start clusters themselves, at tiny sizes and with this program as the rival. No figure is asserted.
+//! Smoke tests of the benchmark suites, at tiny sizes and with this binary as the baseline. Performance is not asserted.
 
-use crate::{PROGRAM, concur};
+use crate::{BINARY, concur};
 use concur_testkit::CommandExt;
 use serde_json::Value;
 
-fn bench(line: &str) -> Value {
+fn run_bench(line: &str) -> Value {
     let mut command = concur();
-    command.arg("bench").args(line.split(' ')).args(["--against", PROGRAM, "--dir", env!("CARGO_TARGET_TMPDIR")]);
+    command.arg("bench").args(line.split(' ')).args(["--against", BINARY, "--dir", env!("CARGO_TARGET_TMPDIR")]);
     command.env("CONCUR_LOG_SEGMENT_BYTES", "4MiB").json()
 }
 
 #[test]
-fn compare_pairs_strategies_and_paces_the_open_loop_by_the_rival() {
-    let report = bench("compare --strategy raft,multipaxos --rounds 1 -c 3 -d 300ms --warm-up 0s --no-syncs");
+fn compare_pairs_strategies_and_derives_the_open_loop_rate_from_the_baseline() {
+    let report = run_bench("compare --strategy raft,multipaxos --rounds 1 -c 3 -d 300ms --warm-up 0s --no-syncs");
     let names = |pairing: &Value| ["ours", "theirs"].map(|side| pairing[side]["name"].clone());
     assert_eq!(names(&report), ["Concur (raft)", "Concur (rival)"]);
     assert_eq!(names(&report["others"][0]), ["Concur (multipaxos)", "Concur (raft)"]);
@@ -23,7 +23,7 @@ fn compare_pairs_strategies_and_paces_the_open_loop_by_the_rival() {
 
 #[test]
 fn large_finds_every_key_and_previous_value_after_the_restart() {
-    let report = bench("large --keys 2500 --reads 500");
+    let report = run_bench("large --keys 2500 --reads 500");
     let steps = report["ours"]["steps"].as_array().unwrap();
     assert_eq!(steps.len(), 6);
     assert!(steps.iter().all(|step| step["peak_resident_mib"].as_f64() > Some(1.0)), "{report}");
@@ -31,15 +31,15 @@ fn large_finds_every_key_and_previous_value_after_the_restart() {
 }
 
 #[test]
-fn pauses_can_stop_after_the_steady_part() {
-    let report = bench("pauses --keys 300 --rate 10 --calm 1ms --steady 100ms --steady-only");
+fn pauses_steady_only_measures_one_event() {
+    let report = run_bench("pauses --keys 300 --rate 10 --calm 1ms --steady 100ms --steady-only");
     assert_eq!(report["ours"]["moments"].as_array().unwrap().len(), 1);
     assert!(report["ours"]["moments"][0]["disk_max_us"].as_f64().unwrap() > 0.0);
 }
 
 #[test]
-fn join_lasts_until_the_newcomer_serves() {
-    let report = bench("pauses --keys 300 --rate 10 --calm 1ms --steady 1ms --joins 1 --restarts 0 --busy 0");
+fn join_is_timed_until_the_new_member_serves() {
+    let report = run_bench("pauses --keys 300 --rate 10 --calm 1ms --steady 1ms --joins 1 --restarts 0 --busy 0");
     let join = &report["ours"]["moments"][1];
     assert_eq!(join["given_up"], false);
     assert!(join["promoted_seconds"].as_f64().unwrap() < join["took_seconds"].as_f64().unwrap());

@@ -1,34 +1,34 @@
-//! `concur bench regions`: real processes, as far apart as their regions.
+//! `concur bench regions` and `--distance`: real processes with injected delays between regions.
 
 use crate::concur;
 use concur_testkit::{CommandExt, TempDir};
 
 #[test]
 fn every_level_is_read_in_every_region() {
-    // On the build's disk, because the temporary directory may be in memory.
+    // Use the build directory, because the temporary directory may be in memory.
     let report = concur().args(["bench", "regions", "--reads", "1", "--dir", env!("CARGO_TARGET_TMPDIR")]).json();
-    let regions = report["regions"].as_array().expect("there are some");
+    let regions = report["regions"].as_array().expect("`regions` is an array");
     assert_eq!(regions.len(), 3);
     for region in regions {
-        let reads = region["reads"].as_object().expect("by level");
+        let reads = region["reads"].as_object().expect("`reads` is an object keyed by level");
         assert_eq!(reads.len(), 6);
         assert!(reads.values().all(|latency| latency["count"].as_u64() > Some(0)), "{region}");
-        // Nothing is decided sooner than the nearest other region can answer.
+        // A commit takes at least one round trip to the nearest other region.
         assert!(region["put"]["p50_us"].as_f64() > Some(60_000.0), "{region}");
     }
 }
 
 #[test]
-fn distance_is_refused_where_nobody_would_notice_it() {
+fn invalid_distance_flags_are_rejected() {
     let dir = TempDir::new("distance");
     let file = dir.file("system.toml");
     let member = |name: &str, port: u16| format!("[[members]]\nname = \"{name}\"\npeer = \"127.0.0.1:{port}\"\n");
-    std::fs::write(&file, [member("n1", 1), member("n2", 2), member("n3", 3)].concat()).expect("a file");
-    for (flags, said) in [
-        (&["--name", "n1", "--distance", "n4=80ms"][..], "no member is called `n4`; there are n1, n2, n3"),
-        (&["--distance", "n2=80ms"][..], "Name it with --name"),
-        (&["--name", "n1", "--distance", "n2=2s"][..], "farther than a second"),
+    std::fs::write(&file, [member("n1", 1), member("n2", 2), member("n3", 3)].concat()).expect("the config file is writable");
+    for (flags, expected_text) in [
+        (&["--name", "n1", "--distance", "n4=80ms"][..], "unknown member `n4`; the members are n1, n2, n3"),
+        (&["--distance", "n2=80ms"][..], "specify this node with --name"),
+        (&["--name", "n1", "--distance", "n2=2s"][..], "must be at most 1s"),
     ] {
-        concur().args(["serve", "--config", &file]).args(flags).refused(64, &[said]);
+        concur().args(["serve", "--config", &file]).args(flags).fails_with(64, &[expected_text]);
     }
 }

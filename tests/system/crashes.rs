@@ -1,6 +1,7 @@
-//! Members are killed and paused under load: no acknowledged write is lost and no strong read is stale (see `registers`).
+//! Crash tests: members are killed and paused under load. No acknowledged write may be lost and no strong read may be stale (see
+//! `registers`).
 //!
-//! `CONCUR_KILL_ROUNDS` sets the number of faults for each strategy, and `CONCUR_KILL_SEED` chooses them.
+//! `CONCUR_KILL_ROUNDS` sets the number of faults per strategy, and `CONCUR_KILL_SEED` seeds them.
 
 use crate::registers::{Api, PER_KEY_NAMESPACE, Workload};
 use crate::{cluster, fault_config, test_each_strategy};
@@ -9,18 +10,18 @@ use concur_testkit::env_number;
 
 const MEMBERS: usize = 3;
 /// The number of acknowledged writes that counts as progress.
-const PROGRESS: u64 = 40;
+const PROGRESS_WRITES: u64 = 40;
 /// Large enough that a stopped member soon falls behind the retained log.
 const VALUE_BYTES: usize = 2000;
 
-test_each_strategy!(nothing_acknowledged_is_lost_and_nothing_stale_is_read, check_total_order);
+test_each_strategy!(crashes_cause_no_lost_writes_or_stale_reads, check_total_order);
 
 async fn check_total_order(strategy: &str) {
     check(strategy, Api::Etcd).await;
 }
 
 #[tokio::test]
-async fn per_key_namespace_loses_nothing_and_reads_nothing_stale() {
+async fn per_key_namespace_has_no_lost_writes_or_stale_reads() {
     for strategy in concur::registry().iter().filter(|strategy| strategy.traits.order == Ordering::Partial) {
         tokio::task::LocalSet::new().run_until(check(strategy.traits.name, Api::NativePerKey)).await;
     }
@@ -32,10 +33,10 @@ async fn check(strategy: &str, api: Api) {
     let config = fault_config(strategy) + &format!("[[namespace]]\nname = \"{PER_KEY_NAMESPACE}\"\norder = \"per-key\"\n");
     let mut cluster = cluster("crashes", MEMBERS).with_config(&config).started();
     let mut workload = Workload::start(&cluster, api, VALUE_BYTES).await;
-    workload.wait_for_writes(&cluster, PROGRESS).await;
+    workload.wait_for_writes(&cluster, PROGRESS_WRITES).await;
     let mut rng = Rng::new(seed);
     for _ in 0..rounds {
-        let (member, writes) = (rng.below(MEMBERS as u64) as usize, 1 + rng.below(PROGRESS));
+        let (member, writes) = (rng.below(MEMBERS as u64) as usize, 1 + rng.below(PROGRESS_WRITES));
         if rng.below(3) < 2 {
             cluster.kill(member);
             workload.wait_for_writes(&cluster, writes).await;
@@ -45,9 +46,9 @@ async fn check(strategy: &str, api: Api) {
             workload.wait_for_writes(&cluster, writes).await;
             cluster.resume(member);
         }
-        workload.wait_for_writes(&cluster, PROGRESS).await;
+        workload.wait_for_writes(&cluster, PROGRESS_WRITES).await;
     }
     workload.stop().await;
-    workload.assert_held_by(&cluster, 0..MEMBERS).await;
+    workload.assert_no_lost_writes(&cluster, 0..MEMBERS).await;
     println!("{strategy}, {api:?}: {rounds} rounds, {}", workload.summary());
 }

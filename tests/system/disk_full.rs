@@ -1,7 +1,7 @@
-//! A node whose disk has no room: it says so, serves what it has, and goes on by itself when there is room again.
+//! A node with a full disk reports the condition, keeps serving reads, and recovers automatically once space is available.
 //!
-//! The disk is a limit of how large the node's files may become, which needs no rights and is lifted while it runs. What is written
-//! to the log fits, its segments being small; what the state engine writes does not.
+//! A file size limit emulates the full disk: it needs no privileges and can be lifted at run time. The log's small segments stay below the
+//! limit, but the state engine's file does not.
 
 use crate::{cluster, concur};
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -18,15 +18,15 @@ async fn try_large_put(cluster: &Cluster, key: &str) -> Result<(), tonic::Status
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_with_a_reason_and_takes_them_again_by_itself() {
+async fn full_disk_rejects_writes_and_recovers_automatically() {
     let mut cluster = cluster("disk-full", 1);
-    // A write beyond the limit must fail instead of ending the process.
+    // Ignore `SIGXFSZ`, so that a write beyond the limit fails instead of killing the process.
     cluster.spawn(0, &mut cluster.command(0).after_shell("trap '' XFSZ"));
     cluster.process(0).limit_file_size(Some(FILE_BYTES_MAX));
     cluster.put(0, "first", "1").await;
     let granted = http::post(cluster.client(0), "/v3/lease/grant", r#"{"ID":7,"TTL":600}"#);
     assert!(granted.contains(r#""TTL":"600""#), "{granted}");
-    // A state that fits into a new file is rewritten at once, so the disk stays full only when that fails too.
+    // A state that fits into a new file is rewritten immediately, so the disk stays full only once that fails too.
     let mut acknowledged = 0;
     wait_until!(cluster, {
         acknowledged += usize::from(try_large_put(&cluster, &format!("v{acknowledged}")).await.is_ok());
@@ -55,7 +55,7 @@ async fn a_full_disk_refuses_writes_with_a_reason_and_takes_them_again_by_itself
     assert!(status.message().contains("no space for a second copy"), "{status:?}");
 
     cluster.process(0).limit_file_size(None);
-    maintenance.defragment(DefragmentRequest {}).await.expect("there is room for a new file");
+    maintenance.defragment(DefragmentRequest {}).await.expect("there is space for a new file");
     cluster.put(0, "later", "2").await;
     wait_until!(cluster, http::get(cluster.client(0), "/health").contains("\"true\""));
     cluster.kill(0);
@@ -70,15 +70,15 @@ async fn a_full_disk_refuses_writes_with_a_reason_and_takes_them_again_by_itself
 }
 
 #[tokio::test]
-async fn a_first_start_that_was_cut_short_is_made_again() {
+async fn interrupted_first_start_is_redone() {
     let mut cluster = cluster("first-start", 1);
-    // A directory in the place of the temporary state file makes the first start fail there.
+    // A directory at the path of the temporary state file makes the first start fail.
     let temporary = cluster.data_dir(0).join("state.new");
     std::fs::create_dir_all(temporary.join("in the way")).unwrap();
     cluster.start(0);
     cluster.process(0).wait_for_exit();
     std::fs::remove_dir_all(&temporary).unwrap();
-    // This is left by a start that created its state file in place and was killed.
+    // Emulate a start that was killed while creating its state file in place.
     std::fs::write(cluster.data_dir(0).join("state.redb"), vec![0; 1 << 16]).unwrap();
     cluster.start(0);
     cluster.put(0, "first", "1").await;

@@ -1,19 +1,19 @@
-//! `--log-dsync`. Whether a disk honours the flag shows only when the power fails, as it does in `cargo xtask full power`.
+//! Tests of `--log-dsync`. Only a power failure shows whether a disk honours the flag; `cargo xtask full power` covers that.
 
 use crate::cluster;
 use concur_testkit::http;
 
 #[tokio::test]
-async fn dsync_log_keeps_acknowledged_writes_and_times_them() {
+async fn dsync_log_keeps_acknowledged_writes_and_reports_sync_time() {
     let mut cluster = cluster("dsync", 1).with_env("CONCUR_LOG_DSYNC", "true").started();
     let value = "v".repeat(100_000);
-    // Several segments.
+    // Write enough to fill several segments.
     for key in 0..40 {
         cluster.put(0, &key.to_string(), &value).await;
     }
     let metrics = http::get(cluster.client(0), "/metrics");
     let sum = metrics.lines().find(|line| line.starts_with("etcd_disk_wal_fsync_duration_seconds_sum")).unwrap();
-    assert!(sum.rsplit(' ').next().unwrap().parse::<f64>().unwrap() > 40.0 * 2e-6, "no write is that quick: {sum}");
+    assert!(sum.rsplit(' ').next().unwrap().parse::<f64>().unwrap() > 40.0 * 2e-6, "the reported sync time is implausibly low: {sum}");
     cluster.kill(0);
     cluster.start(0);
     cluster.put(0, "after", "").await;

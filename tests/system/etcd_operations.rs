@@ -1,4 +1,4 @@
-//! etcd's flags and replies that operators and their tools rely on.
+//! Compatibility with the etcd flags and responses that operators and their tools rely on.
 
 use crate::identity::member_list;
 use crate::{SHORT_TIMEOUTS, cluster, concur, etcd};
@@ -11,7 +11,7 @@ use std::process::Command;
 
 const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
 
-/// The `etcd` program with a member's directory and client address.
+/// Returns an `etcd` command with a member's data directory and addresses.
 fn etcd_member(cluster: &Cluster, i: usize, name: &str, peer_url: &str) -> Command {
     let (mut command, client) = (etcd(), format!("http://{}", cluster.client(i)));
     command.args(["--name", name, "--data-dir"]).arg(cluster.data_dir(i));
@@ -42,7 +42,7 @@ async fn status(cluster: &Cluster, i: usize) -> pb::StatusResponse {
 }
 
 #[tokio::test]
-async fn lone_member_takes_unusual_flags_and_answers_as_etcd() {
+async fn single_member_accepts_unusual_flags_and_responds_like_etcd() {
     let cluster = cluster("flags", 1);
     let urls = [format!("http://{}", cluster.client(0)), "http://etcd.test:2379".to_owned()];
     let mut command = etcd_member(&cluster, 0, "core@host", &peer_url(&cluster, 0));
@@ -69,7 +69,7 @@ async fn largest_request_is_replicated() {
 }
 
 #[tokio::test]
-async fn term_and_index_never_fall() {
+async fn term_and_index_never_decrease() {
     let mut cluster = cluster("counters", 3).with_args(&SHORT_TIMEOUTS).started();
     let mut highest = (0, 0);
     for strategy in concur::registry().iter().rev().take(2) {
@@ -79,7 +79,7 @@ async fn term_and_index_never_fall() {
                 (0..3).for_each(|i| cluster.start(i));
             } else {
                 cluster.put(0, "a", "1").await;
-                // Titles such as `Multi-Paxos` name strategies too.
+                // Titles such as `Multi-Paxos` are also valid strategy names.
                 concur()
                     .args(["strategy", "switch", strategy.traits.title, "--timeout", "60s", "--endpoints", cluster.client(0)])
                     .success();
@@ -99,7 +99,7 @@ async fn term_and_index_never_fall() {
 }
 
 #[tokio::test]
-async fn force_new_cluster_goes_on_alone_and_may_stay_set() {
+async fn force_new_cluster_keeps_data_and_is_idempotent() {
     let mut cluster = cluster("force", 3).started();
     cluster.put(0, "kept", "yes").await;
     let before = status(&cluster, 0).await;
@@ -117,7 +117,7 @@ async fn force_new_cluster_goes_on_alone_and_may_stay_set() {
     assert!(indexes[1] - indexes[0] < 100, "the second start must not force another epoch: {indexes:?}");
 }
 
-/// Answers queries for `_etcd-server._tcp.cluster.test` with these ports of `localhost`, and all others with no records.
+/// Starts a mock DNS server that resolves `_etcd-server._tcp.cluster.test` to these ports on `localhost`. Other queries get no records.
 fn serve_srv_records(ports: Vec<u16>) -> String {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
@@ -175,7 +175,7 @@ async fn peers_connect_and_join_over_unix_sockets() {
 }
 
 #[tokio::test]
-async fn running_members_dial_a_peer_that_changes_to_tls() {
+async fn running_members_reconnect_to_a_peer_that_switches_to_tls() {
     let cluster = cluster("to-tls", 2);
     let start_member = |i: usize, url: &str| {
         let mut command = etcd_member(&cluster, i, &format!("n{i}"), url);
@@ -195,7 +195,7 @@ async fn running_members_dial_a_peer_that_changes_to_tls() {
 }
 
 #[tokio::test]
-async fn defragmentation_frees_what_was_just_compacted() {
+async fn defragmentation_reclaims_recently_compacted_space() {
     let cluster = cluster("defrag", 1).started();
     let mut revision = 0;
     for _ in 0..24 {
@@ -204,20 +204,20 @@ async fn defragmentation_frees_what_was_just_compacted() {
     grpc::kv_client(cluster.client(0)).compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
     MaintenanceClient::new(grpc::channel(cluster.client(0))).defragment(pb::DefragmentRequest {}).await.unwrap();
     let bytes = status(&cluster, 0).await.db_size;
-    assert!(bytes < 12 << 20, "{bytes} bytes hold one value");
+    assert!(bytes < 12 << 20, "the database takes {bytes} bytes for one value");
 }
 
 #[tokio::test]
-async fn own_snapshot_is_restored_in_place_with_a_raised_revision() {
+async fn native_snapshot_restores_in_place_with_a_bumped_revision() {
     let mut cluster = cluster("raised", 1).started();
     let (old, file) = (cluster.put(0, "kept", "old").await, cluster.dir().file("saved"));
     let revision = cluster.put(0, "kept", "yes").await;
     concur().args(["snapshot", "save", &file, "--endpoints", cluster.client(0)]).success();
     cluster.kill(0);
-    // A mount point with an interrupted restore in it.
+    // Emulate a mount point that contains an interrupted restore.
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     ["lost+found", ".restoring/log", "log"].iter().for_each(|path| std::fs::create_dir_all(cluster.data_dir(0).join(path)).unwrap());
-    cluster.command(0).refused(1, &["a restore into it was interrupted"]);
+    cluster.command(0).fails_with(1, &["a restore into it was interrupted"]);
     let mut restore = concur();
     restore.args(["snapshot", "restore", &file, "--name", "n0", "--initial-cluster", &cluster.initial_cluster()]);
     restore.args(["--bump-revision", "1000000", "--mark-compacted", "--data-dir"]).arg(cluster.data_dir(0)).success();

@@ -1,5 +1,5 @@
-//! In from etcd and out again, with real processes: a file that a real etcd streamed, a cluster of three that goes on from it, what its
-//! members say of themselves, and the file that they stream.
+//! Import and export of etcd snapshots with real processes: a cluster is restored from a snapshot of a real etcd, its members' hashes are
+//! compared, and a new snapshot is streamed from it.
 
 use crate::{cluster, concur, repository_path};
 use concur_proto::etcdserverpb as pb;
@@ -8,7 +8,7 @@ use concur_testkit::{Cluster, CommandExt, TempDir};
 use pb::maintenance_client::MaintenanceClient;
 use tonic::{Code, Status};
 
-fn real_snapshot() -> String {
+fn etcd_snapshot_path() -> String {
     repository_path("crates/concur-server/tests/data/etcd.snapshot").display().to_string()
 }
 
@@ -20,7 +20,7 @@ fn restored_cluster(label: &str, size: usize) -> Cluster {
         restore.args([
             "snapshot",
             "restore",
-            &real_snapshot(),
+            &etcd_snapshot_path(),
             "--name",
             &format!("n{i}"),
             "--initial-cluster",
@@ -49,24 +49,24 @@ async fn hash(cluster: &Cluster, i: usize, revision: i64) -> Result<pb::HashKvRe
 async fn common_hash(cluster: &Cluster, revision: i64) -> u32 {
     let mut hashes = Vec::new();
     for i in 0..cluster.size() {
-        let answer = cluster.retry(async || hash(cluster, i, revision).await).await;
-        assert_eq!(answer.hash_revision, revision);
-        hashes.push((answer.hash, answer.compact_revision));
+        let response = cluster.retry(async || hash(cluster, i, revision).await).await;
+        assert_eq!(response.hash_revision, revision);
+        hashes.push((response.hash, response.compact_revision));
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "at {revision}: {hashes:?}");
     hashes[0].0
 }
 
 #[tokio::test]
-async fn three_members_go_on_from_a_file_of_etcd_and_agree() {
+async fn members_restored_from_an_etcd_snapshot_agree() {
     let mut cluster = restored_cluster("three", 3);
     assert_eq!(put(&cluster, 0, "next").await, 15);
     for i in 0..3 {
-        // A read behind a barrier: the member has come so far.
+        // A linearizable read ensures that the member has caught up.
         let keys: Vec<_> =
             keys_from(&cluster, i, "a", 0).await.into_iter().map(|(key, at)| (String::from_utf8(key).unwrap(), at)).collect();
-        let of = |key: &str, at| (key.to_owned(), at);
-        assert_eq!(keys, [of("b", 10), of("e", 11), of("large", 13), of("leased", 12), of("next", 15)]);
+        let entry = |key: &str, at| (key.to_owned(), at);
+        assert_eq!(keys, [entry("b", 10), entry("e", 11), entry("large", 13), entry("leased", 12), entry("next", 15)]);
         assert_eq!(keys_from(&cluster, i, "a", 8).await, [(b"a".to_vec(), 3)]);
     }
     let (at_8, at_14) = (common_hash(&cluster, 8).await, common_hash(&cluster, 14).await);
@@ -74,12 +74,12 @@ async fn three_members_go_on_from_a_file_of_etcd_and_agree() {
     assert_eq!((below.code(), below.message()), (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"));
     let above = hash(&cluster, 1, 99).await.unwrap_err();
     assert_eq!((above.code(), above.message()), (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision"));
-    // A restart in between leaves each member elsewhere in removing what is compacted.
+    // With a restart in between, the members are at different stages of removing compacted revisions.
     cluster.kill(2);
-    let mut now = 0;
-    // A put that is tried again may be done twice.
+    let mut latest_revision = 0;
+    // A retried put may be applied twice, so take the revision from the response.
     for n in 0..50 {
-        now = put(&cluster, 0, &format!("k{}", n % 5)).await;
+        latest_revision = put(&cluster, 0, &format!("k{}", n % 5)).await;
     }
     let before = cluster.retry(async || hash(&cluster, 0, 14).await).await.hash;
     assert_eq!(before, at_14);
@@ -91,31 +91,37 @@ async fn three_members_go_on_from_a_file_of_etcd_and_agree() {
     }
     assert_ne!(common_hash(&cluster, 14).await, at_8);
     common_hash(&cluster, 40).await;
-    out_again(&cluster, now).await;
+    check_exported_snapshot(&cluster, latest_revision).await;
 }
 
-/// What one member streams is a file that etcd's checks let pass, and that the program says the same of.
-async fn out_again(cluster: &Cluster, revision: i64) {
-    let mut parts = MaintenanceClient::new(channel(cluster.client(1))).snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
-    let (mut file, mut left) = (Vec::new(), None);
-    while let Some(part) = parts.message().await.unwrap() {
-        assert!(left.is_none_or(|left| left == part.remaining_bytes + part.blob.len() as u64 || part.blob.len() == 32), "{left:?}");
-        assert_eq!((part.version.as_str(), part.header), ("3.7.0", None));
-        left = Some(part.remaining_bytes);
-        file.extend_from_slice(&part.blob);
+/// Checks that a member streams a snapshot in etcd's format, and that `snapshot status` and `snapshot save` agree on its contents.
+async fn check_exported_snapshot(cluster: &Cluster, revision: i64) {
+    let mut chunks = MaintenanceClient::new(channel(cluster.client(1))).snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    let (mut file, mut remaining) = (Vec::new(), None);
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        assert!(
+            remaining.is_none_or(|remaining| remaining == chunk.remaining_bytes + chunk.blob.len() as u64 || chunk.blob.len() == 32),
+            "{remaining:?}"
+        );
+        assert_eq!((chunk.version.as_str(), chunk.header), ("3.7.0", None));
+        remaining = Some(chunk.remaining_bytes);
+        file.extend_from_slice(&chunk.blob);
     }
-    assert_eq!((left, file.len() % 512), (Some(0), 32));
+    assert_eq!((remaining, file.len() % 512), (Some(0), 32));
     let path = cluster.dir().file("streamed");
     std::fs::write(&path, &file).unwrap();
     let status = concur().args(["snapshot", "status", &path]).json();
     assert_eq!((&status["revision"], &status["compacted"], &status["leases"]), (&revision.into(), &14.into(), &2.into()));
     let saved = cluster.dir().file("saved");
-    let told = concur().args(["snapshot", "save", "--format", "etcd", &saved, "--endpoints", cluster.client(2)]).json();
-    assert_eq!((&told["revision"], &told["versions"], &told["hash_checked"]), (&status["revision"], &status["versions"], &true.into()));
+    let save_output = concur().args(["snapshot", "save", "--format", "etcd", &saved, "--endpoints", cluster.client(2)]).json();
+    assert_eq!(
+        (&save_output["revision"], &save_output["versions"], &save_output["hash_checked"]),
+        (&status["revision"], &status["versions"], &true.into())
+    );
 }
 
 #[tokio::test]
-async fn requests_are_answered_while_a_member_is_defragmented_and_while_it_sends_a_snapshot() {
+async fn requests_succeed_during_defragmentation_and_snapshot() {
     let cluster = restored_cluster("busy", 1);
     for n in 0..300 {
         put(&cluster, 0, &format!("fill{}", n % 3)).await;
@@ -126,7 +132,7 @@ async fn requests_are_answered_while_a_member_is_defragmented_and_while_it_sends
         let mut written = 0u32;
         while !*stopped.borrow() {
             let put = pb::PutRequest { key: "busy".into(), value: written.to_string().into(), ..Default::default() };
-            kv.put(put).await.expect("a put is answered");
+            kv.put(put).await.expect("the put succeeds");
             written += 1;
         }
         written
@@ -135,8 +141,8 @@ async fn requests_are_answered_while_a_member_is_defragmented_and_while_it_sends
     let before = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
     assert!(before.db_size >= before.db_size_in_use && before.db_size_in_use > 0 && before.db_size_quota == 2 << 30, "{before:?}");
     for _ in 0..3 {
-        let mut parts = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
-        while parts.message().await.unwrap().is_some() {}
+        let mut chunks = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+        while chunks.message().await.unwrap().is_some() {}
         cluster.retry(async || MaintenanceClient::new(channel(cluster.client(0))).defragment(pb::DefragmentRequest {}).await).await;
     }
     stop.send(true).unwrap();
@@ -145,25 +151,26 @@ async fn requests_are_answered_while_a_member_is_defragmented_and_while_it_sends
 }
 
 #[test]
-fn files_that_cannot_be_trusted_are_refused() {
+fn corrupt_or_unhashed_snapshots_are_rejected() {
     let dir = TempDir::new("etcd-files-refused");
-    let whole = std::fs::read(real_snapshot()).unwrap();
-    let mut changed = whole.clone();
-    changed[whole.len() / 2] ^= 1;
+    let original = std::fs::read(etcd_snapshot_path()).unwrap();
+    let mut corrupted = original.clone();
+    corrupted[original.len() / 2] ^= 1;
     let data = dir.file("data");
-    for (what, bytes, words) in [
-        ("changed", &changed[..], "its SHA-256 is not that of its contents"),
-        ("bare", &whole[..whole.len() - 32], "say --skip-hash-check"),
-        ("short", &whole[..whole.len() - 4096], "its SHA-256 is not that of its contents"),
+    for (name, bytes, expected_text) in [
+        ("changed", &corrupted[..], "its SHA-256 does not match its contents"),
+        ("bare", &original[..original.len() - 32], "pass --skip-hash-check"),
+        ("short", &original[..original.len() - 4096], "its SHA-256 does not match its contents"),
     ] {
-        let path = dir.file(what);
+        let path = dir.file(name);
         std::fs::write(&path, bytes).unwrap();
-        concur().args(["snapshot", "status", &path]).refused(3, &[words]);
-        concur().args(["snapshot", "restore", &path, "--data-dir", &data]).refused(3, &[words]);
-        assert!(!std::path::Path::new(&data).exists(), "{what}");
+        concur().args(["snapshot", "status", &path]).fails_with(3, &[expected_text]);
+        concur().args(["snapshot", "restore", &path, "--data-dir", &data]).fails_with(3, &[expected_text]);
+        assert!(!std::path::Path::new(&data).exists(), "{name}");
     }
-    let bare = dir.file("bare");
-    assert_eq!(concur().args(["snapshot", "status", &bare, "--skip-hash-check"]).json()["hash_checked"], false);
-    let raised = ["snapshot", "restore", &bare, "--skip-hash-check", "--data-dir", &data, "--bump-revision", "1000", "--mark-compacted"];
-    assert_eq!(concur().args(raised).json()["namespaces"][0]["revision"], 1014);
+    let unhashed = dir.file("bare");
+    assert_eq!(concur().args(["snapshot", "status", &unhashed, "--skip-hash-check"]).json()["hash_checked"], false);
+    let bump_args =
+        ["snapshot", "restore", &unhashed, "--skip-hash-check", "--data-dir", &data, "--bump-revision", "1000", "--mark-compacted"];
+    assert_eq!(concur().args(bump_args).json()["namespaces"][0]["revision"], 1014);
 }

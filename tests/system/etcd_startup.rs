@@ -1,4 +1,4 @@
-//! The `etcd` program, started as those who start etcd start it.
+//! The `etcd` binary, started with the flags, files and environment that etcd deployments use.
 
 use crate::{concur, etcd};
 use concur_testkit::{Process, TempDir, free_address, http, text};
@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Output, Stdio};
 
 #[test]
-fn it_starts_as_etcd_is_started() {
+fn starts_with_etcd_flags() {
     let dir = TempDir::new("etcd");
     let (client, peer, metrics, log) = (free_address(), free_address(), free_address(), dir.join("log"));
     let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
@@ -28,18 +28,18 @@ fn it_starts_as_etcd_is_started() {
     assert!(node.log().contains("ignored: --pre-vote, --snapshot-count"), "{}", node.log());
     let put = http::post(&client, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     assert!(put.contains("\"revision\":\"2\""), "{put}");
-    let got = concur().args(["get", "foo", "--endpoints", &client]).output().unwrap();
-    assert!(text(&got.stdout).contains("bar"), "{}", text(&got.stdout));
+    let get_response = concur().args(["get", "foo", "--endpoints", &client]).output().unwrap();
+    assert!(text(&get_response.stdout).contains("bar"), "{}", text(&get_response.stdout));
     assert!(http::get(&client, "/version").contains("\"etcdserver\":\"3.7."));
     assert!(http::get(&metrics, "/metrics").contains("etcd_server_quota_backend_bytes 1073741824"));
     assert!(http::get(&metrics, "/health").contains("\"health\":\"true\""));
-    assert!(http::post(&metrics, "/v3/kv/range", r#"{"key":"Zm9v"}"#).contains("404"), "only pages are served there");
+    assert!(http::post(&metrics, "/v3/kv/range", r#"{"key":"Zm9v"}"#).contains("404"), "the metrics port does not serve the KV API");
     node.terminate();
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_file_counts_alone_as_templates_write_it_and_systemd_is_told() {
+fn templated_config_file_overrides_flags_and_systemd_is_notified() {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
@@ -59,28 +59,28 @@ fn a_file_counts_alone_as_templates_write_it_and_systemd_is_told() {
     let mut command = etcd();
     command.args(["--name", "ignored"]).arg("--config-file").arg(&file).env("NOTIFY_SOCKET", format!("@{name}"));
     let _node = Process::start(&mut command, &log);
-    let mut said = [0; 64];
-    let length = socket.recv(&mut said).unwrap();
-    assert_eq!(&said[..length], b"READY=1");
+    let mut output_text = [0; 64];
+    let length = socket.recv(&mut output_text).unwrap();
+    assert_eq!(&output_text[..length], b"READY=1");
     let members = http::post(&client, "/v3/cluster/member/list", "{}");
     assert!(members.contains("\"name\":\"y1\""), "{members}");
     assert!(http::get(&client, "/metrics").contains("etcd_server_quota_backend_bytes 4294967296"));
 }
 
 #[test]
-fn flags_of_the_first_start_may_change_and_other_variables_hold_any_bytes() {
+fn bootstrap_flags_may_change_and_non_utf8_variables_are_ignored() {
     let dir = TempDir::new("etcd-again");
     let (client, peer, other, log) = (free_address(), free_address(), free_address(), dir.join("log"));
     let socket = dir.join("socket");
-    let start = |more: &[&str]| {
+    let start = |extra_args: &[&str]| {
         let mut command = etcd();
         command.env("TEAM", std::ffi::OsStr::from_bytes(b"Z\xfcrich")).env("ETCD_VERSION", "3.7.0");
-        // A name as long as a machine's.
+        // Use a name as long as a host name.
         command.args(["--name", &"n".repeat(100), "--data-dir"]).arg(dir.join("data"));
         command.arg(format!("--listen-client-urls=http://{client},unix://{}", socket.display()));
         command
             .args(["--listen-peer-urls", &format!("http://{peer}"), "--initial-advertise-peer-urls", &format!("http://{peer}")])
-            .args(more);
+            .args(extra_args);
         let _ = std::fs::remove_file(&log);
         let mut node = Process::start(&mut command, &log);
         node.wait_for_log("\"msg\":\"ready to serve client requests\"");
@@ -90,12 +90,14 @@ fn flags_of_the_first_start_may_change_and_other_variables_hold_any_bytes() {
     let put = http::post(&client, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     assert!(put.contains("\"revision\":\"2\""), "{put}");
     drop(node);
-    let listed = format!("{}=http://{peer},n2=http://{other}", "n".repeat(100));
-    for more in [["--initial-cluster", &listed], ["--initial-cluster-token", "another"], ["--initial-cluster", "n2=http://127.0.0.1:1"]] {
-        let node = start(&more);
-        let got = http::post(&client, "/v3/kv/range", r#"{"key":"Zm9v"}"#);
-        assert!(got.contains("\"value\":\"YmFy\""), "{more:?}: {got}");
-        assert_eq!(node.log().matches("differs from the data directory").count(), 1, "{more:?}: {}", node.log());
+    let initial_cluster = format!("{}=http://{peer},n2=http://{other}", "n".repeat(100));
+    for extra_args in
+        [["--initial-cluster", &initial_cluster], ["--initial-cluster-token", "another"], ["--initial-cluster", "n2=http://127.0.0.1:1"]]
+    {
+        let node = start(&extra_args);
+        let get_response = http::post(&client, "/v3/kv/range", r#"{"key":"Zm9v"}"#);
+        assert!(get_response.contains("\"value\":\"YmFy\""), "{extra_args:?}: {get_response}");
+        assert_eq!(node.log().matches("differs from the data directory").count(), 1, "{extra_args:?}: {}", node.log());
         let mut stream = UnixStream::connect(&socket).unwrap();
         stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
         let mut health = String::new();
@@ -105,17 +107,17 @@ fn flags_of_the_first_start_may_change_and_other_variables_hold_any_bytes() {
 }
 
 #[test]
-fn what_it_cannot_do_is_refused_in_etcds_words() {
+fn invalid_flags_are_rejected_with_etcd_messages() {
     let run = |arguments: &[&str]| etcd().args(arguments).stdin(Stdio::null()).output().unwrap();
-    let said = |output: &Output| text(&output.stderr) + &text(&output.stdout);
+    let output_text = |output: &Output| text(&output.stderr) + &text(&output.stdout);
     let unknown = run(&["--nmae", "x"]);
     assert_eq!(unknown.status.code(), Some(2));
-    assert!(said(&unknown).contains("flag provided but not defined: -nmae"), "{}", said(&unknown));
+    assert!(output_text(&unknown).contains("flag provided but not defined: -nmae"), "{}", output_text(&unknown));
     let version = run(&["--version"]);
-    assert!(version.status.success() && said(&version).starts_with("etcd Version: 3.7."), "{}", said(&version));
+    assert!(version.status.success() && output_text(&version).starts_with("etcd Version: 3.7."), "{}", output_text(&version));
     let other = run(&["--name", "a", "--initial-cluster", "b=http://127.0.0.1:1"]);
     assert_eq!(other.status.code(), Some(1));
-    assert!(said(&other).contains("couldn't find local name"), "{}", said(&other));
+    assert!(output_text(&other).contains("couldn't find local name"), "{}", output_text(&other));
     let open = run(&["--cert-file", "/nowhere", "--key-file", "/nowhere", "--listen-client-urls", "https://127.0.0.1:1"]);
-    assert!(open.status.code() == Some(1) && said(&open).contains("C065"), "{}", said(&open));
+    assert!(open.status.code() == Some(1) && output_text(&open).contains("C065"), "{}", output_text(&open));
 }

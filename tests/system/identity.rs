@@ -1,4 +1,4 @@
-//! Ids of clusters and members, and how members find one another when names or addresses are reused.
+//! Cluster and member IDs, and peer discovery when names or addresses are reused.
 
 use crate::{SHORT_TIMEOUTS, cluster};
 use concur_proto::etcdserverpb as pb;
@@ -10,14 +10,14 @@ pub(crate) async fn member_list(cluster: &Cluster, i: usize) -> pb::MemberListRe
     cluster.retry(async || client.member_list(pb::MemberListRequest { linearizable: true }).await).await.into_inner()
 }
 
-/// Member `of` as member `at` lists it.
-async fn listed(cluster: &Cluster, at: usize, of: usize) -> pb::Member {
+/// Returns the entry for member `of` in the member list of member `at`.
+async fn listed_member(cluster: &Cluster, at: usize, of: usize) -> pb::Member {
     let members = member_list(cluster, at).await.members;
     members.into_iter().find(|member| member.peer_ur_ls[0].ends_with(cluster.peer(of))).unwrap()
 }
 
 /// Adds a voter by its address, as etcd's clients do.
-async fn add(cluster: &Cluster, i: usize) -> pb::Member {
+async fn add_voter(cluster: &Cluster, i: usize) -> pb::Member {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{}", cluster.peer(i))], is_learner: false };
     let mut client = ClusterClient::new(grpc::channel(cluster.client(0)));
     cluster.retry(async || client.member_add(request.clone()).await).await.into_inner().member.unwrap()
@@ -25,17 +25,17 @@ async fn add(cluster: &Cluster, i: usize) -> pb::Member {
 
 async fn join(cluster: &mut Cluster, i: usize) {
     cluster.start_with(i, &["--initial-cluster-state", "existing"]);
-    wait_until!(cluster, !listed(cluster, 0, i).await.is_learner);
+    wait_until!(cluster, !listed_member(cluster, 0, i).await.is_learner);
 }
 
-async fn remove(cluster: &Cluster, i: usize) {
-    let request = pb::MemberRemoveRequest { id: listed(cluster, 0, i).await.id };
+async fn remove_member(cluster: &Cluster, i: usize) {
+    let request = pb::MemberRemoveRequest { id: listed_member(cluster, 0, i).await.id };
     let mut client = ClusterClient::new(grpc::channel(cluster.client(0)));
     cluster.retry(async || client.member_remove(request).await).await;
 }
 
-/// Starts a member with a member list of its own.
-fn start_listing(cluster: &mut Cluster, i: usize, own_peer: &str, peers: [&str; 3]) {
+/// Starts a member with its own `--initial-cluster` list.
+fn start_with_member_list(cluster: &mut Cluster, i: usize, own_peer: &str, peers: [&str; 3]) {
     let mut command = crate::concur();
     command
         .args(["serve", "--log-segment-bytes", "1MiB", "--name", &format!("n{i}"), "--data-dir"])
@@ -55,72 +55,72 @@ async fn members_join_without_the_token_and_keep_their_names_while_down() {
     cluster.set_initial_members([0]);
     cluster.start_with(0, &["--initial-cluster-token", "production"]);
     for i in [1, 2] {
-        assert!(!add(&cluster, i).await.is_learner, "the reply names what was asked for");
+        assert!(!add_voter(&cluster, i).await.is_learner, "the response shows the requested role");
         cluster.set_initial_members(0..=i);
         join(&mut cluster, i).await;
     }
-    let before = listed(&cluster, 0, 2).await;
+    let before = listed_member(&cluster, 0, 2).await;
     assert_eq!((before.name.as_str(), &before.client_ur_ls), ("n2", &vec![format!("http://{}", cluster.client(2))]));
     [2, 0].into_iter().for_each(|i| cluster.kill(i));
     cluster.start_with(0, &["--initial-cluster-token", "production"]);
-    assert_eq!(listed(&cluster, 0, 2).await, before);
+    assert_eq!(listed_member(&cluster, 0, 2).await, before);
 
-    // A member that has lost the file learns it from another.
+    // A member that has lost its `members` file recovers the contents from a peer.
     cluster.kill(1);
     std::fs::remove_file(cluster.data_dir(1).join("members")).unwrap();
     cluster.start(1);
-    assert_eq!(listed(&cluster, 1, 2).await, before);
+    assert_eq!(listed_member(&cluster, 1, 2).await, before);
 }
 
 #[tokio::test]
-async fn each_addition_has_a_new_id_and_removed_data_is_refused() {
+async fn readded_member_gets_a_new_id_and_old_data_is_rejected() {
     let mut cluster = cluster("added-again", 3).with_args(&SHORT_TIMEOUTS).started();
-    let mut ids = vec![listed(&cluster, 0, 2).await.id];
+    let mut ids = vec![listed_member(&cluster, 0, 2).await.id];
     cluster.put(2, "a", "1").await;
-    remove(&cluster, 2).await;
+    remove_member(&cluster, 2).await;
     assert!(cluster.process(2).wait_for_exit().success());
     std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
-    ids.push(add(&cluster, 2).await.id);
+    ids.push(add_voter(&cluster, 2).await.id);
     join(&mut cluster, 2).await;
     assert_eq!(member_list(&cluster, 2).await.header.unwrap().member_id, ids[1]);
 
     cluster.kill(2);
-    remove(&cluster, 2).await;
-    ids.push(add(&cluster, 2).await.id);
+    remove_member(&cluster, 2).await;
+    ids.push(add_voter(&cluster, 2).await.id);
     assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:x?}");
     cluster.clear_log(2);
     cluster.start_with(2, &["--initial-cluster-state", "existing"]);
     cluster.process(2).wait_for_exit();
     assert!(cluster.log(2).contains("removed from the cluster"), "{}", cluster.log(2));
-    let unstarted = listed(&cluster, 0, 2).await;
+    let unstarted = listed_member(&cluster, 0, 2).await;
     assert!(unstarted.name.is_empty() && unstarted.client_ur_ls.is_empty() && unstarted.is_learner, "{unstarted:?}");
 }
 
 #[tokio::test]
-async fn cluster_with_the_same_names_is_not_joined() {
+async fn member_does_not_join_another_cluster_with_the_same_names() {
     let (mut first, mut second) = (cluster("first", 3).with_args(&SHORT_TIMEOUTS), cluster("second", 3));
     first.start(0);
     first.start(1);
     first.put(0, "cluster", "first").await;
-    // The second cluster's n2 gets the address of the first one's, which never started.
+    // The second cluster's n2 takes the address of the first cluster's n2, which never started.
     let [n0, n1, _] = peers(&second);
     let addresses = [n0.as_str(), &n1, first.peer(2)];
-    start_listing(&mut second, 2, addresses[2], addresses);
+    start_with_member_list(&mut second, 2, addresses[2], addresses);
     wait_until!(second, second.log(2).contains("cluster ID mismatch"));
-    [0, 1].into_iter().for_each(|i| start_listing(&mut second, i, addresses[i], addresses));
+    [0, 1].into_iter().for_each(|i| start_with_member_list(&mut second, i, addresses[i], addresses));
     assert_eq!(second.get(2, "cluster").await, None);
     assert_ne!(member_list(&first, 0).await.header.unwrap().cluster_id, member_list(&second, 2).await.header.unwrap().cluster_id);
 }
 
 #[tokio::test]
-async fn founders_that_spell_addresses_differently_agree_on_the_ids() {
+async fn initial_members_with_different_address_lists_agree_on_ids() {
     let mut cluster = cluster("spelling", 3);
     let all = peers(&cluster);
     for i in 0..3 {
-        // Each lists an address for itself that the others do not know.
+        // Each member lists itself under an address that the others do not know.
         let (unknown, mut addresses) = (free_address(), all.each_ref().map(String::as_str));
         addresses[i] = &unknown;
-        start_listing(&mut cluster, i, &all[i], addresses);
+        start_with_member_list(&mut cluster, i, &all[i], addresses);
     }
     let ids = async |i| {
         let list = member_list(&cluster, i).await;
@@ -133,12 +133,12 @@ async fn founders_that_spell_addresses_differently_agree_on_the_ids() {
 }
 
 #[tokio::test]
-async fn member_that_cannot_be_dialled_takes_part() {
+async fn member_with_only_outbound_connections_participates() {
     let mut cluster = cluster("only-calls", 3).with_args(&SHORT_TIMEOUTS).started();
     cluster.put(2, "a", "1").await;
     cluster.kill(2);
     let ([n0, n1, _], moved) = (peers(&cluster), free_address());
-    start_listing(&mut cluster, 2, &moved, [&n0, &n1, &moved]);
+    start_with_member_list(&mut cluster, 2, &moved, [&n0, &n1, &moved]);
     cluster.put(2, "a", "2").await;
     cluster.kill(1);
     cluster.put(0, "a", "its vote counts").await;

@@ -1,4 +1,4 @@
-//! The lab's recommendations on real processes, which `--distance` puts as far apart as their regions.
+//! Checks the lab's predictions against real processes, with `--distance` injecting the delays between their regions.
 
 use crate::{cluster, concur};
 use concur::{RoundTrips, System};
@@ -9,12 +9,12 @@ use concur_testkit::{Cluster, CommandExt};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The largest difference between the predicted and the measured median, as a share of the prediction.
+/// The largest allowed relative error of the measured median against the prediction.
 const TOLERANCE: f64 = 0.15;
 const WARM_UP_WRITES: usize = 10;
 const WRITES: usize = 41;
 
-/// Starts the written system on free ports.
+/// Starts the recommended system on free ports.
 fn start(cluster: &mut Cluster, mut system: System) {
     for (i, member) in system.members.iter_mut().enumerate() {
         (member.peer, member.client) = (cluster.peer(i).into(), cluster.client(i).into());
@@ -35,24 +35,24 @@ fn round_trip(system: &System, a: &str, b: &str) -> Duration {
 }
 
 /// The median latency of one client's writes, through the API that serves the recommendation's namespace.
-async fn median(address: String, namespace: String, is_etcd: bool, key: String) -> Duration {
+async fn median_write_latency(address: String, namespace: String, is_etcd: bool, key: String) -> Duration {
     let (mut etcd, native) = (kv_client(&address), Store::open(Options { namespace, ..Options::new([address.clone()]) }).unwrap());
     let mut latencies = Vec::new();
     for write in 0..WARM_UP_WRITES + WRITES {
-        let (key, began) = (format!("{key}/{}", write % 16), Instant::now());
+        let (key, started_at) = (format!("{key}/{}", write % 16), Instant::now());
         if is_etcd {
             etcd.put(PutRequest { key: key.into(), value: vec![b'.'; 256].into(), ..PutRequest::default() }).await.unwrap();
         } else {
             native.put(key, vec![b'.'; 256]).await.unwrap();
         }
-        latencies.push(began.elapsed());
+        latencies.push(started_at.elapsed());
     }
     latencies.drain(..WARM_UP_WRITES);
     latencies.sort_unstable();
     latencies[WRITES / 2]
 }
 
-async fn check(cluster: &Cluster, system: &System, recommendation: &Value) {
+async fn check_recommendation(cluster: &Cluster, system: &System, recommendation: &Value) {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let member_in = |region: &Value| system.members.iter().position(|member| *region == member.region).unwrap();
     let (namespace, is_etcd) = (text(&recommendation["namespace"]), recommendation["serves_etcd_api"] == true);
@@ -69,20 +69,20 @@ async fn check(cluster: &Cluster, system: &System, recommendation: &Value) {
         let leads = async || {
             let status = store.client().status().await.remove(0).1.map_err(|error| error.to_string())?;
             let leads = status.groups.iter().any(|group| group.namespace == namespace && group.leader == status.node);
-            if leads { Ok(()) } else { Err(format!("{} does not lead yet", status.name)) }
+            if leads { Ok(()) } else { Err(format!("{} is not the leader yet", status.name)) }
         };
         cluster.retry(leads).await;
     }
     let client = |region: &Value| {
         let address = cluster.client(member_in(&region["nearest_replica"])).to_owned();
-        tokio::spawn(median(address, namespace.clone(), is_etcd, text(&region["region"])))
+        tokio::spawn(median_write_latency(address, namespace.clone(), is_etcd, text(&region["region"])))
     };
     let mut misses = Vec::new();
     for (region, client) in regions.iter().zip(regions.iter().map(client).collect::<Vec<_>>()) {
-        // `--distance` delays members only, so a remote client's own round trip is added.
-        let way = round_trip(system, &text(&region["region"]), &text(&region["nearest_replica"]));
+        // `--distance` delays only peer traffic, so add a remote client's own round trip.
+        let client_round_trip = round_trip(system, &text(&region["region"]), &text(&region["nearest_replica"]));
         let (predicted_ms, measured_ms) =
-            (region["writes"]["median_ms"].as_f64().unwrap(), (client.await.unwrap() + way).as_secs_f64() * 1e3);
+            (region["writes"]["median_ms"].as_f64().unwrap(), (client.await.unwrap() + client_round_trip).as_secs_f64() * 1e3);
         let line = format!(
             "{namespace} ({}), {}: predicted {predicted_ms:.0} ms, measured {measured_ms:.0} ms",
             recommendation["strategy"], region["region"]
@@ -100,19 +100,19 @@ async fn check_scenario(scenario: &str) {
     let system = System::from_toml(result["system_toml"].as_str().unwrap()).unwrap();
     start(&mut cluster, system.clone());
     for recommendation in result["recommendations"].as_array().unwrap() {
-        check(&cluster, &system, recommendation).await;
+        check_recommendation(&cluster, &system, recommendation).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "measures latency: cargo xtask full lab"]
-async fn either_api_gets_its_predicted_latency() {
+async fn default_scenario_matches_predicted_latency() {
     check_scenario("clients = { virginia = 3, oregon = 2, ireland = 2, tokyo = 1, sao-paulo = 1 }\nworkload = { clients = 5 }").await;
 }
 
 #[tokio::test]
 #[ignore = "measures latency: cargo xtask full lab"]
-async fn etcd_clients_get_their_predicted_latency() {
+async fn etcd_scenario_matches_predicted_latency() {
     check_scenario(
         "clients = { virginia = 3, oregon = 1, ireland = 1, tokyo = 1, sydney = 1 }\nworkload = { clients = 5, api = \"etcd\" }",
     )
@@ -121,7 +121,7 @@ async fn etcd_clients_get_their_predicted_latency() {
 
 #[tokio::test]
 #[ignore = "measures latency: cargo xtask full lab"]
-async fn namespace_in_a_jurisdiction_gets_its_predicted_latency() {
+async fn jurisdiction_scenario_matches_predicted_latency() {
     let scenario = r#"
         clients = { virginia = 2, oregon = 1, ireland = 1 }
         workload = { clients = 3, api = "native" }

@@ -1,4 +1,4 @@
-//! Answers above the size limit, and bursts of small requests. `tests/released/large_requests.py` checks the memory that they take.
+//! Responses above the size limit, and bursts of small requests. `tests/released/large_requests.py` checks their memory use.
 
 use crate::{cluster, concur};
 use concur_client::kv::{DeleteRange, RangeQuery};
@@ -19,7 +19,7 @@ fn prefix() -> pb::RangeRequest {
 }
 
 #[tokio::test]
-async fn large_answers_are_streamed_or_say_whether_the_write_was_applied() {
+async fn oversized_responses_are_streamed_or_report_whether_the_write_was_applied() {
     let cluster = cluster("large-answers", 1).with_config("[limits]\nvalue_cache_bytes = \"1 MiB\"\n").started();
     let value = "v".repeat(1 << 20);
     for n in 0..VALUES {
@@ -35,8 +35,8 @@ async fn large_answers_are_streamed_or_say_whether_the_write_was_applied() {
     }
     assert!(cluster.get(0, "written").await.is_some());
     let txn = ["txn", "--then", "get f/ f0", "--timeout", "60s", "--endpoints", cluster.client(0)];
-    concur().args(txn).refused(3, &["nothing was written"]);
-    concur().args(txn).args(["--then", "put written 2"]).refused(2, &["the write was applied"]);
+    concur().args(txn).fails_with(3, &["nothing was written"]);
+    concur().args(txn).args(["--then", "put written 2"]).fails_with(2, &["the write was applied"]);
     let by_value = pb::RangeRequest { sort_target: pb::range_request::SortTarget::Value as i32, ..prefix() };
     assert_eq!(kv.range(by_value).await.unwrap_err().code(), tonic::Code::OutOfRange);
     let chunks = kv.range_stream(prefix()).await.unwrap().into_inner();
@@ -71,12 +71,12 @@ async fn burst_of_watch_requests_leaves_the_stream_open() {
 }
 
 #[tokio::test]
-async fn burst_of_keep_alives_in_small_frames_is_answered() {
+async fn burst_of_keep_alives_in_small_frames_is_served() {
     const RENEWALS: usize = 30_000;
     let cluster = cluster("keep-alive-burst", 1).started();
     let mut leases = LeaseClient::new(grpc::channel(cluster.client(0)));
     let id = cluster.retry(async || leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await).await.into_inner().id;
-    // A stream that is not always ready makes the client send each message in a frame of its own.
+    // A stream that yields between items makes the client send each message in its own frame.
     let requests = tokio_stream::iter(0..RENEWALS).then(move |_| async move {
         tokio::task::yield_now().await;
         pb::LeaseKeepAliveRequest { id }

@@ -1,9 +1,9 @@
-//! System tests: the `concur` program as real processes, on real disks and sockets.
+//! System tests: the `concur` binary as real processes, on real disks and sockets.
 //!
-//! `concur-testkit` starts the processes. Most tests wait more than they compute, so `.cargo/config.toml` runs more of them at once than
-//! a small machine has cores. Ignored tests need root or fixed ports; each names the `cargo xtask` command that runs it.
+//! `concur-testkit` starts the processes. Most tests spend their time waiting, so `.cargo/config.toml` runs more of them in parallel than a
+//! small machine has cores. Ignored tests need root or fixed ports; each names the `cargo xtask` command that runs it.
 
-mod access;
+mod access_control;
 mod bench;
 mod bench_regions;
 mod client_commands;
@@ -45,23 +45,23 @@ use concur_testkit::{Cluster, Server, TempDir, clean_command};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_concur-under-test");
+const BINARY: &str = env!("CARGO_BIN_EXE_concur-under-test");
 
-/// Flags that make members notice a failure quickly.
+/// Flags that make members detect a failure quickly.
 const SHORT_TIMEOUTS: [&str; 4] = ["--heartbeat-interval", "60ms", "--election-timeout", "500ms"];
 
 fn concur() -> Command {
-    clean_command(PROGRAM, "concur")
+    clean_command(BINARY, "concur")
 }
 
-/// The program under the name that makes it start as etcd does.
+/// Returns the binary invoked as `etcd`, which makes it accept etcd's flags.
 fn etcd() -> Command {
-    clean_command(PROGRAM, "etcd")
+    clean_command(BINARY, "etcd")
 }
 
 /// A cluster of Concur members, not yet started.
 fn cluster(label: &str, size: usize) -> Cluster {
-    Cluster::new(Server::Concur(PROGRAM.into()), TempDir::new(label), size)
+    Cluster::new(Server::Concur(BINARY.into()), TempDir::new(label), size)
 }
 
 /// Configuration for tests that inject faults under load. The log is truncated often, so members also catch up from snapshots.
@@ -72,7 +72,7 @@ fn fault_config(strategy: &str) -> String {
     )
 }
 
-/// A path from the repository's root.
+/// Resolves a path relative to the repository root.
 fn repository_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
 }

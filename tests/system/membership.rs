@@ -1,11 +1,10 @@
-//! The membership and the strategy change under load: five members are replaced one at a time by five others, then the group decides by
-//! every other strategy in turn and by the first again. Nothing acknowledged is lost, no strong read is stale, a watch has no gap and
-//! nothing twice.
+//! Membership and strategy changes under load. Five members are replaced one at a time, then the group switches through every strategy and
+//! back to the first. No acknowledged write may be lost, no strong read may be stale, and a watch must have no gaps or duplicates.
 //!
-//! Members are real processes; those who left end by themselves. Writers and readers check as
-//! `registers` says. The longest time without an acknowledged write around each change is printed, and nothing about it asserted.
+//! Members are real processes, and removed members exit on their own. `registers` describes the checks of the writers and readers. The
+//! longest write pause around each change is printed but not asserted.
 
-use crate::registers::{Api, Workload, own_keys, stop};
+use crate::registers::{Api, Workload, stop, unique_key_range};
 use crate::{SHORT_TIMEOUTS, cluster, concur};
 use bytes::Bytes;
 use concur_client::{Options, Store, Watch};
@@ -17,13 +16,13 @@ use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 5;
 /// The number of acknowledged writes that counts as progress.
-const PROGRESS: u64 = 100;
+const PROGRESS_WRITES: u64 = 100;
 
 /// The revisions and keys that the watch delivered.
-type Seen = Rc<RefCell<Vec<(u64, Bytes)>>>;
+type WatchedEvents = Rc<RefCell<Vec<(u64, Bytes)>>>;
 
 #[tokio::test]
-async fn five_are_replaced_by_five_and_the_group_walks_through_every_strategy_under_load() {
+async fn all_members_are_replaced_and_all_strategies_cycled_under_load() {
     tokio::task::LocalSet::new().run_until(replace_members_and_switch_strategies()).await;
 }
 
@@ -32,75 +31,78 @@ async fn replace_members_and_switch_strategies() {
     let mut cluster = cluster("membership", 2 * MEMBERS).with_args(&SHORT_TIMEOUTS).with_args(&["--initial-cluster-token", "members"]);
     cluster.set_initial_members(0..MEMBERS);
     (0..MEMBERS).for_each(|i| cluster.start_with(i, &["--strategy", strategies[0]]));
-    let (mut workload, seen) = (Workload::start(&cluster, Api::Etcd, 200).await, Seen::default());
-    let watching = tokio::task::spawn_local(watcher(cluster.clients(), seen.clone()));
-    workload.wait_for_writes(&cluster, PROGRESS).await;
+    let (mut workload, events) = (Workload::start(&cluster, Api::Etcd, 200).await, WatchedEvents::default());
+    let watching = tokio::task::spawn_local(run_watcher(cluster.clients(), events.clone()));
+    workload.wait_for_writes(&cluster, PROGRESS_WRITES).await;
 
     let mut changes = Vec::new();
     for (old, new) in (0..MEMBERS).zip(MEMBERS..) {
         cluster.set_initial_members(old + 1..=new);
         cluster.start_with(new, &["--initial-cluster-state", "existing"]);
         let replace = ["member", "replace", &format!("n{old}"), &format!("n{new}"), cluster.peer(new), "--client-url", cluster.client(new)];
-        changes.push(change(&cluster, &workload, &replace).await);
+        changes.push(run_change(&cluster, &workload, &replace).await);
     }
     wait_until!(cluster, cluster.log(MEMBERS - 1).contains("this node was removed"));
     for strategy in strategies[1..].iter().chain(&strategies[..1]) {
-        changes.push(change(&cluster, &workload, &["strategy", "switch", strategy]).await);
+        changes.push(run_change(&cluster, &workload, &["strategy", "switch", strategy]).await);
     }
     for i in 0..MEMBERS {
         wait_until!(cluster, cluster.process(i).exit_status().is_some());
-        assert!(cluster.process(i).wait_for_exit().success(), "n{i} left: {}", cluster.log_tails());
+        assert!(cluster.process(i).wait_for_exit().success(), "removed member n{i} exited with an error: {}", cluster.log_tails());
     }
 
     workload.stop().await;
-    let watched_keys = || seen.borrow().iter().map(|(_, key)| key.clone()).collect::<BTreeSet<_>>();
+    let watched_keys = || events.borrow().iter().map(|(_, key)| key.clone()).collect::<BTreeSet<_>>();
     wait_until!(cluster, {
         let watched = watched_keys();
         workload.history.borrow().acknowledged.iter().all(|(key, _)| watched.contains(key))
     });
     stop(vec![watching]).await;
-    workload.assert_held_by(&cluster, MEMBERS..2 * MEMBERS).await;
-    let seen = seen.borrow();
-    let disorder = seen.windows(2).find(|pair| pair[0].0 >= pair[1].0);
-    assert!(disorder.is_none(), "the watch went back or repeated a revision: {disorder:?}");
-    assert_eq!(watched_keys().len(), seen.len(), "the watch delivered a key twice");
-    println!("{}, {} events watched", workload.summary(), seen.len());
-    report(changes);
+    workload.assert_no_lost_writes(&cluster, MEMBERS..2 * MEMBERS).await;
+    let events = events.borrow();
+    let out_of_order = events.windows(2).find(|pair| pair[0].0 >= pair[1].0);
+    assert!(out_of_order.is_none(), "the watch went back or repeated a revision: {out_of_order:?}");
+    assert_eq!(watched_keys().len(), events.len(), "the watch delivered a key twice");
+    println!("{}, {} events watched", workload.summary(), events.len());
+    print_pauses(changes);
 }
 
-/// Follows every key of the writers' own, at whichever member is there.
-async fn watcher(addresses: Vec<String>, seen: Seen) {
+/// Watches all of the writers' unique keys, failing over between members.
+async fn run_watcher(addresses: Vec<String>, events: WatchedEvents) {
     let options = Options { timeout: TIMEOUT, retries_max: 1 << 20, ..Options::new(addresses) };
     let store = Store::open(options).unwrap();
-    let (key, range_end) = own_keys();
+    let (key, range_end) = unique_key_range();
     let watch = Watch { key, range_end, revision: 1, ..Watch::default() };
     let mut watching = store.watch(watch).await.unwrap();
     loop {
         let changes = watching.next().await.unwrap();
-        seen.borrow_mut().extend(changes.into_iter().map(|change| (change.revision, change.key)));
+        events.borrow_mut().extend(changes.into_iter().map(|change| (change.revision, change.key)));
     }
 }
 
 /// Runs a command under load. Returns its output and the longest time without an acknowledged write.
-async fn change(cluster: &Cluster, workload: &Workload, arguments: &[&str]) -> (serde_json::Value, Duration) {
+async fn run_change(cluster: &Cluster, workload: &Workload, arguments: &[&str]) -> (serde_json::Value, Duration) {
     let mut command = concur();
     command.args(arguments).args(["--timeout", "60s", "--endpoints", &cluster.clients().join(",")]);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let output = tokio::task::spawn_blocking(move || command.json()).await.unwrap_or_else(|_| panic!("{}", cluster.log_tails()));
-    workload.wait_for_writes(cluster, PROGRESS).await;
-    let times: Vec<Instant> = workload.history.borrow().times.iter().copied().filter(|at| *at >= began).collect();
+    workload.wait_for_writes(cluster, PROGRESS_WRITES).await;
+    let times: Vec<Instant> = workload.history.borrow().acknowledged_at.iter().copied().filter(|at| *at >= started_at).collect();
     (output, times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default())
 }
 
-fn report(changes: Vec<(serde_json::Value, Duration)>) {
-    for (said, pause) in &changes {
-        let (done, epoch, own) = (&said["done"], &said["epoch"], &said["pause_ms"]);
-        println!("{done}: epoch {epoch}, {own} ms at the member that was asked, {:.1} ms without an acknowledged write", millis(*pause));
+fn print_pauses(changes: Vec<(serde_json::Value, Duration)>) {
+    for (output, pause) in &changes {
+        let (done, epoch, server_pause_ms) = (&output["done"], &output["epoch"], &output["pause_ms"]);
+        println!(
+            "{done}: epoch {epoch}, {server_pause_ms} ms at the contacted member, {:.1} ms without an acknowledged write",
+            millis(*pause)
+        );
     }
     let mut pauses: Vec<Duration> = changes.iter().map(|(_, pause)| *pause).collect();
     pauses.sort_unstable();
     println!(
-        "without an acknowledged write around a change: median {:.1} ms, longest {:.1} ms",
+        "write pause around a change: median {:.1} ms, max {:.1} ms",
         millis(pauses[pauses.len() / 2]),
         millis(pauses[pauses.len() - 1])
     );

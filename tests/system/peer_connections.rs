@@ -1,4 +1,4 @@
-//! Connections between members: framed by default, gRPC where the preface is rejected.
+//! Peer connections: framed by default, with a fallback to gRPC if the preface is rejected.
 
 use crate::cluster;
 use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -26,7 +26,7 @@ async fn assert_holds(cluster: &Cluster, i: usize, bytes: usize) {
     assert!(found.kvs[0].value == value(bytes), "the value of {bytes} bytes differs");
 }
 
-/// A member is paused while more is written than its socket and the retained log hold.
+/// Pauses a member while writing more than its socket buffers and the retained log can hold.
 async fn check_paused_member(cluster: Cluster) {
     let mut cluster = cluster.with_env("CONCUR_LOG_SEGMENT_BYTES", "4MiB");
     (0..2).for_each(|i| cluster.start(i));
@@ -52,60 +52,60 @@ async fn check_paused_member(cluster: Cluster) {
 }
 
 #[tokio::test]
-async fn silent_member_is_noticed_and_catches_up() {
+async fn paused_member_is_detected_and_catches_up() {
     check_paused_member(cluster("peers", 3)).await;
 }
 
 #[tokio::test]
-async fn silent_member_is_noticed_and_catches_up_over_tls() {
+async fn paused_member_is_detected_and_catches_up_over_tls() {
     check_paused_member(cluster("peers-tls", 3).with_peer_tls().with_args(&["--peer-auto-tls"])).await;
 }
 
 #[tokio::test]
 async fn rejected_preface_falls_back_to_grpc() {
-    let (mut cluster, behind) = (cluster("peers-fallback", 3), free_address());
+    let (mut cluster, backend) = (cluster("peers-fallback", 3), free_address());
     let proxy = TcpListener::bind(cluster.peer(1)).unwrap();
     cluster.start(0);
     let mut command = crate::concur();
     command.args(["serve", "--name", "n1", "--initial-cluster", &cluster.initial_cluster()]);
-    command.args(["--listen-client-urls", &format!("http://{}", cluster.client(1)), "--listen-peer-urls", &format!("http://{behind}")]);
+    command.args(["--listen-client-urls", &format!("http://{}", cluster.client(1)), "--listen-peer-urls", &format!("http://{backend}")]);
     cluster.spawn(1, command.args(["--log-segment-bytes", "1MiB", "--data-dir"]).arg(cluster.data_dir(1)));
-    std::thread::spawn(move || proxy.incoming().flatten().for_each(|caller| drop(relay_only_http2(caller, &behind))));
+    std::thread::spawn(move || proxy.incoming().flatten().for_each(|inbound| drop(relay_only_http2(inbound, &backend))));
     put(&cluster, 0, 300).await;
     assert_holds(&cluster, 1, 300).await;
     cluster.process(0).wait_for_log("transport=\"grpc\"");
     cluster.process(1).wait_for_log("transport=\"framed\"");
 }
 
-fn relay_only_http2(mut caller: TcpStream, to: &str) -> std::io::Result<()> {
+fn relay_only_http2(mut inbound: TcpStream, to: &str) -> std::io::Result<()> {
     let mut first = [0];
-    caller.peek(&mut first)?;
+    inbound.peek(&mut first)?;
     if first != *b"P" {
-        return caller.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+        return inbound.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
     }
     let node = TcpStream::connect(to)?;
-    for (mut from, mut to) in [(caller.try_clone()?, node.try_clone()?), (node, caller)] {
+    for (mut from, mut to) in [(inbound.try_clone()?, node.try_clone()?), (node, inbound)] {
         std::thread::spawn(move || (std::io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
     }
     Ok(())
 }
 
 #[test]
-fn bad_openings_end_the_connection() {
+fn invalid_handshakes_close_the_connection() {
     let mut cluster = cluster("peers-bad", 3);
     cluster.start(0);
-    let answer = |frame: &[u8]| {
+    let response = |frame: &[u8]| {
         let mut socket = cluster.wait_for("the peer port", || TcpStream::connect(cluster.peer(0)).ok());
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
         PREFACE.iter().chain(frame).for_each(|byte| socket.write_all(&[*byte]).unwrap());
-        let mut answer = Vec::new();
-        socket.read_to_end(&mut answer).unwrap();
-        String::from_utf8_lossy(answer.strip_prefix(PREFACE).unwrap()).into_owned()
+        let mut response = Vec::new();
+        socket.read_to_end(&mut response).unwrap();
+        String::from_utf8_lossy(response.strip_prefix(PREFACE).unwrap()).into_owned()
     };
-    assert_eq!(answer(&[1, 255, 255, 255, 255]), "", "a hello that is too long");
-    assert_eq!(answer(&[1, 1, 0, 0, 0, 255]), "", "a malformed hello");
-    assert_eq!(answer(&[1, 9, 0, 0, 0]), "", "a hello that never ends");
-    assert_eq!(answer(&[3, 0, 0, 0, 0]), "", "an envelope before the hello");
-    assert!(answer(&[1, 2, 0, 0, 0, 8, 7]).contains("belongs to another cluster than n0"));
+    assert_eq!(response(&[1, 255, 255, 255, 255]), "", "a hello that is too long");
+    assert_eq!(response(&[1, 1, 0, 0, 0, 255]), "", "a malformed hello");
+    assert_eq!(response(&[1, 9, 0, 0, 0]), "", "an incomplete hello");
+    assert_eq!(response(&[3, 0, 0, 0, 0]), "", "an envelope before the hello");
+    assert!(response(&[1, 2, 0, 0, 0, 8, 7]).contains("belongs to another cluster than n0"));
 }

@@ -1,6 +1,8 @@
-//! Registers under load. Each writer owns one and writes growing numbers into it, each only over a smaller one, so that a write whose
-//! client gave up cannot come back over a later one. A strong read that began after a number was acknowledged, or read, must not
-//! answer with a smaller one, wherever it is asked. Beside it each writer leaves keys of its own, none of which may be lost.
+//! A register workload that detects lost writes and stale reads.
+//!
+//! Each writer owns one register and writes increasing numbers to it. A write succeeds only over a smaller number, so a timed-out write
+//! cannot overwrite a later one. A strong read on any member must not return a smaller number than was acknowledged or read before it
+//! began. Each writer also writes unique keys, none of which may be lost.
 
 use bytes::Bytes;
 use concur_client::{Level, Options, Store, kv};
@@ -21,8 +23,8 @@ use tonic::transport::Channel;
 pub(crate) const PER_KEY_NAMESPACE: &str = "per-key";
 const WRITERS: usize = 4;
 const READERS: usize = 3;
-/// Short, so that clients leave a paused member quickly.
-const CALL_TIME_MAX: Duration = Duration::from_millis(1500);
+/// Short, so that clients fail over from a paused member quickly.
+const CALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The API and namespace that a workload uses.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -33,7 +35,7 @@ pub(crate) enum Api {
 
 /// Running writers and readers. They are tasks of the current `LocalSet`.
 pub(crate) struct Workload {
-    pub(crate) history: Shared,
+    pub(crate) history: SharedHistory,
     api: Api,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -43,9 +45,9 @@ impl Workload {
     pub(crate) async fn start(cluster: &Cluster, api: Api, value_bytes: usize) -> Self {
         let mut first = Client::new(api, cluster.client(0));
         for writer in 0..WRITERS {
-            cluster.retry(async || first.put(key(writer), number(0)).await).await;
+            cluster.retry(async || first.put(register_key(writer), encode_number(0)).await).await;
         }
-        let history = Shared::default();
+        let history = SharedHistory::default();
         let clients = || cluster.clients().iter().map(|address| Client::new(api, address)).collect();
         let writers = (0..WRITERS).map(|writer| spawn_local(run_writer(writer, clients(), value_bytes, history.clone())));
         let readers = (0..READERS).map(|reader| spawn_local(run_reader(reader, clients(), history.clone())));
@@ -57,7 +59,7 @@ impl Workload {
     pub(crate) async fn wait_for_writes(&self, cluster: &Cluster, count: u64) {
         let acknowledged = || {
             let history = self.history.borrow();
-            history.assert_sound();
+            history.assert_no_violations();
             history.acknowledged.len() as u64
         };
         let goal = acknowledged() + count;
@@ -66,16 +68,16 @@ impl Workload {
 
     pub(crate) async fn stop(&mut self) {
         stop(std::mem::take(&mut self.tasks)).await;
-        self.history.borrow().assert_sound();
+        self.history.borrow().assert_no_violations();
     }
 
     /// Waits until each of the members holds every acknowledged write.
-    pub(crate) async fn assert_held_by(&self, cluster: &Cluster, members: Range<usize>) {
+    pub(crate) async fn assert_no_lost_writes(&self, cluster: &Cluster, members: Range<usize>) {
         for i in members {
             let mut client = Client::new(self.api, cluster.client(i));
             let check = async || {
-                let held = client.written().await?;
-                match self.history.borrow().lost(&held)[..] {
+                let stored = client.read_unique_keys().await?;
+                match self.history.borrow().lost_writes(&stored)[..] {
                     [] => Ok(()),
                     ref lost => Err(format!("n{i} lacks {} acknowledged writes, first {:?}", lost.len(), lost[0])),
                 }
@@ -91,30 +93,30 @@ impl Workload {
 }
 
 /// Alternates between a new key and the writer's register, and moves to the next member after an error.
-async fn run_writer(writer: usize, mut clients: Vec<Client>, value_bytes: usize, history: Shared) {
-    let mut at = writer % clients.len();
+async fn run_writer(writer: usize, mut clients: Vec<Client>, value_bytes: usize, history: SharedHistory) {
+    let mut member = writer % clients.len();
     for n in 1u64.. {
-        let (key, value) = (own_key(writer, n), Bytes::from(format!("{n:0value_bytes$}")));
-        match clients[at].put(key.clone(), value.clone()).await {
-            Ok(()) => history.borrow_mut().acknowledge(key, value),
-            Err(_) => at = (at + 1) % clients.len(),
+        let (key, value) = (unique_key(writer, n), Bytes::from(format!("{n:0value_bytes$}")));
+        match clients[member].put(key.clone(), value.clone()).await {
+            Ok(()) => history.borrow_mut().record_acknowledged(key, value),
+            Err(_) => member = (member + 1) % clients.len(),
         }
-        history.borrow_mut().tries(writer, n);
-        match clients[at].write(writer, n).await {
-            Ok(done) => history.borrow_mut().wrote(writer, n, done),
-            Err(_) => at = (at + 1) % clients.len(),
+        history.borrow_mut().record_attempt(writer, n);
+        match clients[member].write_if_less(writer, n).await {
+            Ok(succeeded) => history.borrow_mut().record_write(writer, n, succeeded),
+            Err(_) => member = (member + 1) % clients.len(),
         }
         tokio::task::yield_now().await;
     }
 }
 
 /// Reads every register at every member in turn.
-async fn run_reader(reader: usize, mut clients: Vec<Client>, history: Shared) {
+async fn run_reader(reader: usize, mut clients: Vec<Client>, history: SharedHistory) {
     for round in reader.. {
-        let (at, register) = (round % clients.len(), (round / clients.len()) % WRITERS);
-        let known = history.borrow().known(register);
-        if let Ok(value) = clients[at].read(register).await {
-            history.borrow_mut().read(register, known, value.as_deref(), &format!("n{at}"));
+        let (member, register) = (round % clients.len(), (round / clients.len()) % WRITERS);
+        let observed_before = history.borrow().highest_observed(register);
+        if let Ok(value) = clients[member].read(register).await {
+            history.borrow_mut().record_read(register, observed_before, value.as_deref(), &format!("n{member}"));
         }
         tokio::task::yield_now().await;
     }
@@ -132,7 +134,7 @@ impl Client {
         if api == Api::NativePerKey {
             let options = Options {
                 namespace: PER_KEY_NAMESPACE.into(),
-                timeout: CALL_TIME_MAX,
+                timeout: CALL_TIMEOUT,
                 answer_bytes_max: 256 << 20,
                 ..Options::new([address])
             };
@@ -143,21 +145,21 @@ impl Client {
 
     async fn put(&mut self, key: Bytes, value: Bytes) -> CallResult<()> {
         match self {
-            Self::Etcd(kv) => within(kv.put(PutRequest { key, value, ..PutRequest::default() })).await.map(drop),
-            Self::Native(store) => within(store.put(key, value)).await.map(drop),
+            Self::Etcd(kv) => with_timeout(kv.put(PutRequest { key, value, ..PutRequest::default() })).await.map(drop),
+            Self::Native(store) => with_timeout(store.put(key, value)).await.map(drop),
         }
     }
 
-    /// Writes `n` into a register if it holds less; whether it did.
-    async fn write(&mut self, writer: usize, n: u64) -> CallResult<bool> {
+    /// Writes `n` to a register if it holds a smaller number. Returns whether it did.
+    async fn write_if_less(&mut self, writer: usize, n: u64) -> CallResult<bool> {
         match self {
-            Self::Etcd(client) => Ok(within(client.txn(write_over_less(writer, n))).await?.into_inner().succeeded),
+            Self::Etcd(client) => Ok(with_timeout(client.txn(write_if_less_txn(writer, n))).await?.into_inner().succeeded),
             Self::Native(store) => {
-                let target = kv::Target::Value(number(n));
-                let compare = kv::Compare { key: key(writer), range_end: Bytes::new(), relation: kv::Relation::Less, target };
-                let put = kv::Put { key: key(writer), value: number(n), ..kv::Put::default() };
+                let target = kv::Target::Value(encode_number(n));
+                let compare = kv::Compare { key: register_key(writer), range_end: Bytes::new(), relation: kv::Relation::Less, target };
+                let put = kv::Put { key: register_key(writer), value: encode_number(n), ..kv::Put::default() };
                 let txn = kv::Txn { compare: vec![compare], success: vec![kv::Op::Put(put)], failure: Vec::new() };
-                Ok(within(store.txn(txn)).await?.value.succeeded)
+                Ok(with_timeout(store.txn(txn)).await?.value.succeeded)
             }
         }
     }
@@ -166,144 +168,144 @@ impl Client {
     async fn read(&mut self, register: usize) -> CallResult<Option<Bytes>> {
         Ok(match self {
             Self::Etcd(client) => {
-                let range = RangeRequest { key: key(register), ..RangeRequest::default() };
-                within(client.range(range)).await?.into_inner().kvs.into_iter().next().map(|kv| kv.value)
+                let range = RangeRequest { key: register_key(register), ..RangeRequest::default() };
+                with_timeout(client.range(range)).await?.into_inner().kvs.into_iter().next().map(|kv| kv.value)
             }
-            Self::Native(store) => within(store.get(key(register), Level::Strong)).await?.value.map(|kv| kv.value),
+            Self::Native(store) => with_timeout(store.get(register_key(register), Level::Strong)).await?.value.map(|kv| kv.value),
         })
     }
 
-    /// Every key of the writers' own that this member holds.
-    async fn written(&mut self) -> CallResult<BTreeMap<Bytes, Bytes>> {
-        let (key, range_end) = own_keys();
+    /// Returns the writers' unique keys from this member's local state.
+    async fn read_unique_keys(&mut self) -> CallResult<BTreeMap<Bytes, Bytes>> {
+        let (key, range_end) = unique_key_range();
         match self {
             Self::Etcd(client) => {
                 let range = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() };
-                let reply = within(client.range(range)).await?.into_inner();
+                let reply = with_timeout(client.range(range)).await?.into_inner();
                 Ok(reply.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
             }
             Self::Native(store) => {
                 let range = kv::RangeQuery { key, range_end, ..kv::RangeQuery::default() };
-                let answer = within(store.range(Level::Eventual, range)).await?.value;
-                Ok(answer.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
+                let response = with_timeout(store.range(Level::Eventual, range)).await?.value;
+                Ok(response.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
             }
         }
     }
 }
 
-/// What is known of one register.
+/// The checker's bounds on one register's value.
 #[derive(Default)]
 struct Register {
-    /// The greatest number that anybody tried to write.
-    tried: u64,
-    /// The greatest that was acknowledged to its writer, or answered to a reader.
-    known: u64,
+    /// The highest number that the writer has attempted to write.
+    highest_attempted: u64,
+    /// The highest number acknowledged to the writer or returned to a reader.
+    highest_observed: u64,
 }
 
-/// What the clients of one run saw.
+/// The recorded history of one run.
 #[derive(Default)]
 pub(crate) struct History {
     registers: [Register; WRITERS],
     pub(crate) acknowledged: Vec<(Bytes, Bytes)>,
     /// When each write was acknowledged.
-    pub(crate) times: Vec<Instant>,
+    pub(crate) acknowledged_at: Vec<Instant>,
     reads: u64,
     violations: Vec<String>,
 }
 
-pub(crate) type Shared = Rc<RefCell<History>>;
+pub(crate) type SharedHistory = Rc<RefCell<History>>;
 /// The result of a call, with its error as text.
 pub(crate) type CallResult<T> = Result<T, String>;
 
-pub(crate) async fn within<T, E: ToString>(call: impl Future<Output = Result<T, E>>) -> CallResult<T> {
-    match tokio::time::timeout(CALL_TIME_MAX, call).await {
-        Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err("no answer".into()),
+pub(crate) async fn with_timeout<T, E: ToString>(call: impl Future<Output = Result<T, E>>) -> CallResult<T> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(response) => response.map_err(|error| error.to_string()),
+        Err(_) => Err("timed out".into()),
     }
 }
 
-/// A writer's register.
-fn key(writer: usize) -> Bytes {
+fn register_key(writer: usize) -> Bytes {
     Bytes::from(format!("register/{writer}"))
 }
 
-/// Equal lengths, so that the order of bytes is that of numbers.
-fn number(n: u64) -> Bytes {
+/// Zero-pads a number, so that byte order matches numeric order.
+fn encode_number(n: u64) -> Bytes {
     Bytes::from(format!("{n:012}"))
 }
 
-/// The keys of the writers' own: from here to there.
-pub(crate) fn own_keys() -> (Bytes, Bytes) {
+/// Returns the start and end of the range of the writers' unique keys.
+pub(crate) fn unique_key_range() -> (Bytes, Bytes) {
     (Bytes::from("written/"), Bytes::from("written0"))
 }
 
-fn own_key(writer: usize, n: u64) -> Bytes {
+fn unique_key(writer: usize, n: u64) -> Bytes {
     Bytes::from(format!("written/{writer}/{n:012}"))
 }
 
-/// Writes `n` into a register, over etcd's API, if it holds less.
-fn write_over_less(writer: usize, n: u64) -> TxnRequest {
+/// Builds an etcd transaction that writes `n` to a register if it holds a smaller number.
+fn write_if_less_txn(writer: usize, n: u64) -> TxnRequest {
     let compare = Compare {
-        key: key(writer),
+        key: register_key(writer),
         result: CompareResult::Less as i32,
         target: CompareTarget::Value as i32,
-        target_union: Some(TargetUnion::Value(number(n))),
+        target_union: Some(TargetUnion::Value(encode_number(n))),
         ..Compare::default()
     };
-    let put = PutRequest { key: key(writer), value: number(n), ..PutRequest::default() };
+    let put = PutRequest { key: register_key(writer), value: encode_number(n), ..PutRequest::default() };
     let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
     TxnRequest { compare: vec![compare], success, failure: Vec::new() }
 }
 
 impl History {
-    fn acknowledge(&mut self, key: Bytes, value: Bytes) {
+    fn record_acknowledged(&mut self, key: Bytes, value: Bytes) {
         self.acknowledged.push((key, value));
-        self.times.push(Instant::now());
+        self.acknowledged_at.push(Instant::now());
     }
 
-    fn tries(&mut self, writer: usize, n: u64) {
-        self.registers[writer].tried = n;
+    fn record_attempt(&mut self, writer: usize, n: u64) {
+        self.registers[writer].highest_attempted = n;
     }
 
-    /// A writer was told whether its register held less.
-    fn wrote(&mut self, writer: usize, n: u64, done: bool) {
-        if !done {
-            self.violations.push(format!("writer {writer}: {n} was executed twice, or its register went ahead of its writer"));
+    /// Records the result of a conditional write, which must have succeeded.
+    fn record_write(&mut self, writer: usize, n: u64, succeeded: bool) {
+        if !succeeded {
+            self.violations.push(format!("writer {writer}: {n} was applied twice, or the register is ahead of its writer"));
         }
         let register = &mut self.registers[writer];
-        register.known = register.known.max(n);
+        register.highest_observed = register.highest_observed.max(n);
     }
 
-    /// What a read that begins now has to find at least.
-    fn known(&self, register: usize) -> u64 {
-        self.registers[register].known
+    /// Returns the lowest value that a read starting now may return.
+    fn highest_observed(&self, register: usize) -> u64 {
+        self.registers[register].highest_observed
     }
 
-    /// What a strong read says: nothing older than what was known when it began, and nothing that nobody tried to write.
-    fn read(&mut self, register: usize, known: u64, value: Option<&[u8]>, at: &str) {
+    /// Records a strong read. Its value must be at least `observed_before` and at most the highest attempted number.
+    fn record_read(&mut self, register: usize, observed_before: u64, value: Option<&[u8]>, member: &str) {
         self.reads += 1;
         let value = value.map(String::from_utf8_lossy);
-        let Register { tried, known: greatest } = &mut self.registers[register];
+        let Register { highest_attempted, highest_observed: highest } = &mut self.registers[register];
         match value.as_deref().map(str::parse::<u64>) {
-            Some(Ok(n)) if n >= known && n <= *tried => *greatest = n.max(*greatest),
+            Some(Ok(n)) if n >= observed_before && n <= *highest_attempted => *highest = n.max(*highest),
             _ => {
-                let what = format!("{at} answered {value:?} for register {register}: {known} was known, {tried} was tried");
-                self.violations.push(what);
+                let violation =
+                    format!("{member} returned {value:?} for register {register}: expected {observed_before} to {highest_attempted}");
+                self.violations.push(violation);
             }
         }
     }
 
-    /// What was acknowledged and is not held.
-    fn lost(&self, held: &BTreeMap<Bytes, Bytes>) -> Vec<&Bytes> {
-        self.acknowledged.iter().filter(|(key, value)| held.get(key) != Some(value)).map(|(key, _)| key).collect()
+    /// Returns the acknowledged keys that are missing from `stored` or have another value.
+    fn lost_writes(&self, stored: &BTreeMap<Bytes, Bytes>) -> Vec<&Bytes> {
+        self.acknowledged.iter().filter(|(key, value)| stored.get(key) != Some(value)).map(|(key, _)| key).collect()
     }
 
-    fn assert_sound(&self) {
+    fn assert_no_violations(&self) {
         assert!(self.violations.is_empty(), "{:#?}", self.violations);
     }
 }
 
-/// Ends the clients, none of which may have ended by itself.
+/// Aborts the client tasks and asserts that none had already exited.
 pub(crate) async fn stop(tasks: Vec<JoinHandle<()>>) {
     tasks.iter().for_each(JoinHandle::abort);
     for task in tasks {

@@ -1,6 +1,6 @@
-//! What a released commit stored opens whole: the data directories and snapshots in `tests/released`.
+//! Backward compatibility with the data directories and snapshots of released commits, in `tests/released`.
 //!
-//! The data directories hold their members' addresses, so these tests cannot use free ports and run one at a time.
+//! The data directories contain their members' addresses, so these tests use fixed ports and run one at a time.
 
 use crate::{concur, repository_path};
 use concur_proto::etcdserverpb as pb;
@@ -15,7 +15,7 @@ use std::time::Instant;
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 /// The client addresses in each release's `cluster.toml`.
 const CLIENTS: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:19373"];
-/// The expected files leave out longer lines: the value of the key `big`.
+/// The expected files omit longer lines, which hold the value of the key `big`.
 const LINE_BYTES_MAX: usize = 2000;
 
 /// Excludes other tests and other checkouts from the fixed ports, as the testkit does for a block of ports.

@@ -1,4 +1,4 @@
-//! Nodes that spread their clients over four threads; `group_threads` has those that spread their namespaces.
+//! Nodes that distribute client connections across four threads. `group_threads` covers distributing namespaces.
 
 use crate::cluster;
 use concur_proto::etcdserverpb as pb;
@@ -12,20 +12,20 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Streaming;
 
-/// One for each thread of each node.
+/// One client per thread per node.
 const CLIENTS: usize = 12;
 const PUTS: usize = 25;
 
-async fn watch(address: &str) -> Streaming<pb::WatchResponse> {
+async fn open_watch(address: &str) -> Streaming<pb::WatchResponse> {
     let create = pb::WatchCreateRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-    let mut told = WatchClient::new(channel(address)).watch(tokio_stream::once(create)).await.unwrap().into_inner();
-    assert!(told.message().await.unwrap().unwrap().created);
-    told
+    let mut received = WatchClient::new(channel(address)).watch(tokio_stream::once(create)).await.unwrap().into_inner();
+    assert!(received.message().await.unwrap().unwrap().created);
+    received
 }
 
-/// Writes a key under a lease, reads each write back, renews the lease and revokes it. Returns the revisions that this made.
-async fn write(address: String, key: String) -> Vec<i64> {
+/// Writes a leased key repeatedly and reads each write back, then renews and revokes the lease. Returns the resulting revisions.
+async fn write_with_lease(address: String, key: String) -> Vec<i64> {
     let channel = channel(&address);
     let (mut kv, mut leases, mut revisions) = (KvClient::new(channel.clone()), LeaseClient::new(channel), Vec::new());
     let id = leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap().into_inner().id;
@@ -42,14 +42,14 @@ async fn write(address: String, key: String) -> Vec<i64> {
 }
 
 async fn write_all(addresses: &[String]) -> Vec<i64> {
-    let writers: JoinSet<_> = (0..CLIENTS).map(|i| write(addresses[i % addresses.len()].clone(), format!("k/{i}"))).collect();
+    let writers: JoinSet<_> = (0..CLIENTS).map(|i| write_with_lease(addresses[i % addresses.len()].clone(), format!("k/{i}"))).collect();
     let revisions: BTreeSet<_> = writers.join_all().await.into_iter().flatten().collect();
     assert_eq!(revisions.len(), CLIENTS * (PUTS + 1));
     revisions.into_iter().collect()
 }
 
-/// How often each of a process's threads for clients has gone to sleep.
-fn sleeps(process: &Process) -> Vec<usize> {
+/// Returns the number of voluntary context switches of each client-serving thread.
+fn voluntary_context_switches(process: &Process) -> Vec<usize> {
     let states = process.thread_files("status").into_iter();
     let count = |state: String| state.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok());
     states.filter(|state| state.contains("clients-")).filter_map(count).collect()
@@ -62,20 +62,20 @@ async fn four_threads_serve_puts_watches_and_leases_and_stop_cleanly() {
     for i in 0..3 {
         cluster.put(i, "ready", "yes").await;
         for _ in 0..CLIENTS / 3 {
-            watches.push(watch(cluster.client(i)).await);
+            watches.push(open_watch(cluster.client(i)).await);
         }
     }
     let revisions = write_all(&cluster.clients()).await;
     for watch in &mut watches {
-        let mut told = Vec::new();
-        while told.len() < revisions.len() {
+        let mut received = Vec::new();
+        while received.len() < revisions.len() {
             let events = timeout(TIMEOUT, watch.message()).await.unwrap().unwrap().unwrap().events;
-            told.extend(events.into_iter().map(|event| event.kv.unwrap().mod_revision));
+            received.extend(events.into_iter().map(|event| event.kv.unwrap().mod_revision));
         }
-        assert_eq!(told, revisions);
+        assert_eq!(received, revisions);
     }
-    let sleeps = sleeps(cluster.process(0));
-    assert!(sleeps.len() == 3 && sleeps.iter().all(|count| *count > 10), "{sleeps:?}");
+    let switches = voluntary_context_switches(cluster.process(0));
+    assert!(switches.len() == 3 && switches.iter().all(|count| *count > 10), "{switches:?}");
     cluster.process(0).signal(Signal::TERM);
     for watch in &mut watches[..CLIENTS / 3] {
         assert!(!matches!(timeout(TIMEOUT, watch.message()).await.unwrap(), Ok(Some(_))));

@@ -1,4 +1,4 @@
-//! One node as a process: what it refuses, how it stops, and what it says.
+//! A single node as a process: startup errors, shutdown and durability.
 
 use crate::{cluster, concur};
 use concur_proto::etcdserverpb::auth_client::AuthClient;
@@ -7,7 +7,7 @@ use concur_proto::etcdserverpb::{
     AuthEnableRequest, AuthStatusRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, MemberAddRequest,
     MemberRemoveRequest,
 };
-use concur_testkit::{Cluster, CommandExt, TempDir, assert_refused, free_address, http, text};
+use concur_testkit::{Cluster, CommandExt, TempDir, assert_fails_with, free_address, http, text};
 use std::process::Output;
 
 /// Starts the only member and waits until it serves.
@@ -29,7 +29,7 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_kill_and_after_a_graceful_stop() {
+fn acknowledged_writes_survive_kill_and_graceful_stop() {
     let mut cluster = single_node("again");
     assert!(run(&cluster, &["put", "a", "1"]).status.success());
     assert!(http::get(cluster.client(0), "/readyz").contains("ok"), "{}", http::get(cluster.client(0), "/readyz"));
@@ -47,7 +47,7 @@ fn what_was_acknowledged_is_there_after_kill_and_after_a_graceful_stop() {
 }
 
 #[test]
-fn a_directory_has_one_owner_and_one_system() {
+fn data_directory_rejects_a_second_process_and_another_strategy() {
     let mut cluster = single_node("owner");
     let mut second = concur();
     second.args(["serve", "--name", "n0", "--data-dir"]).arg(cluster.data_dir(0));
@@ -55,15 +55,15 @@ fn a_directory_has_one_owner_and_one_system() {
         second.args([flag, &format!("http://{}", free_address())]);
     }
     let second = second.output().unwrap();
-    assert_refused(&second, 1, &["in use by another concur process"]);
+    assert_fails_with(&second, 1, &["in use by another concur process"]);
     cluster.kill(0);
     for strategy in concur::registry().iter().filter(|s| s.traits.name != concur::registry()[0].traits.name) {
-        cluster.command(0).args(["--strategy", strategy.traits.name]).refused(3, &["C061", "strategy", "empty data directory"]);
+        cluster.command(0).args(["--strategy", strategy.traits.name]).fails_with(3, &["C061", "strategy", "empty data directory"]);
     }
 }
 
 #[test]
-fn a_log_that_was_changed_is_refused_with_what_to_do() {
+fn corrupt_log_is_rejected_with_recovery_advice() {
     let mut cluster = single_node("damage");
     for i in 0..20 {
         assert!(run(&cluster, &["put", "k", &format!("{i}")]).status.success());
@@ -72,42 +72,42 @@ fn a_log_that_was_changed_is_refused_with_what_to_do() {
     let segments = std::fs::read_dir(cluster.data_dir(0).join("log")).unwrap().map(|entry| entry.unwrap().path());
     let first = segments.filter(|path| path.extension().is_some_and(|e| e == "wal")).min().unwrap();
     let mut bytes = std::fs::read(&first).unwrap();
-    // Inside a record that later ones say is durable.
+    // Corrupt a record that later records mark as durable.
     bytes[4096 * 4 + 80] ^= 1;
     std::fs::write(&first, bytes).unwrap();
-    cluster.command(0).refused(1, &["damaged", "must not vote", "Move the data directory away"]);
+    cluster.command(0).fails_with(1, &["damaged", "must not vote", "Move the data directory away"]);
 }
 
 #[test]
-fn a_state_that_was_changed_is_refused_with_what_to_do() {
+fn corrupt_state_is_rejected_with_recovery_advice() {
     let mut cluster = single_node("changed");
     assert!(run(&cluster, &["put", "k", "a value that is looked for"]).status.success());
     cluster.process(0).terminate();
     let state = cluster.data_dir(0).join("state.redb");
     let mut bytes = std::fs::read(&state).unwrap();
-    // All copies of it: one that the tree does not hold any longer is of no consequence.
+    // Corrupt every copy of the value, because a copy that the tree no longer references has no effect.
     let value = b"a value that is looked for";
-    let places: Vec<usize> = (0..bytes.len() - value.len()).filter(|&at| bytes[at..].starts_with(value)).collect();
-    places.iter().for_each(|&at| bytes[at] ^= 1);
-    assert!(!places.is_empty());
+    let offsets: Vec<usize> = (0..bytes.len() - value.len()).filter(|&at| bytes[at..].starts_with(value)).collect();
+    offsets.iter().for_each(|&at| bytes[at] ^= 1);
+    assert!(!offsets.is_empty());
     std::fs::write(&state, bytes).unwrap();
-    cluster.command(0).refused(1, &["damaged", "Move the data directory away"]);
+    cluster.command(0).fails_with(1, &["damaged", "Move the data directory away"]);
 }
 
 #[test]
-fn listening_beyond_this_machine_needs_a_word() {
+fn insecure_or_invalid_serve_flags_are_rejected() {
     let dir = TempDir::new("beyond");
     let mut command = concur();
     command.arg("serve").arg("--data-dir").arg(dir.join("data")).args(["--listen-client-urls", "http://0.0.0.0:0"]);
-    assert_refused(&command.output().unwrap(), 3, &["C060", "--insecure"]);
+    assert_fails_with(&command.output().unwrap(), 3, &["C060", "--insecure"]);
     let wrong = concur().args(["serve", "--listen-client-urls", "https://127.0.0.1:1"]).output().unwrap();
-    assert_refused(&wrong, 3, &["C064", "--cert-file"]);
+    assert_fails_with(&wrong, 3, &["C064", "--cert-file"]);
     let unknown = concur().args(["serve", "--strategy", "rafft"]).output().unwrap();
-    assert_refused(&unknown, 3, &["C005", "rafft"]);
+    assert_fails_with(&unknown, 3, &["C005", "rafft"]);
 }
 
 #[tokio::test]
-async fn changes_over_etcds_api_are_taken_one_right_behind_another() {
+async fn back_to_back_membership_changes_succeed() {
     let cluster = single_node("changes");
     let mut client = ClusterClient::connect(format!("http://{}", cluster.client(0))).await.unwrap();
     for port in 1..=5 {
@@ -115,33 +115,33 @@ async fn changes_over_etcds_api_are_taken_one_right_behind_another() {
         let added = client.member_add(MemberAddRequest { peer_ur_ls, is_learner: true }).await.unwrap().into_inner();
         assert_eq!(added.members.len(), 2);
         let id = added.member.unwrap().id;
-        let left = client.member_remove(MemberRemoveRequest { id }).await.unwrap().into_inner();
-        assert_eq!(left.members.len(), 1);
+        let removed = client.member_remove(MemberRemoveRequest { id }).await.unwrap().into_inner();
+        assert_eq!(removed.members.len(), 1);
     }
 }
 
 #[tokio::test]
-async fn users_are_there_after_kill_and_their_tokens_are_asked_for_again() {
+async fn users_survive_kill_and_must_reauthenticate() {
     let mut cluster = single_node("users");
-    let enter = || AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    let login = || AuthenticateRequest { name: "root".into(), password: "secret".into() };
     let mut client = AuthClient::connect(format!("http://{}", cluster.client(0))).await.unwrap();
     let add = AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
     client.user_add(add).await.unwrap();
     client.user_grant_role(AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
     client.auth_enable(AuthEnableRequest {}).await.unwrap();
-    client.authenticate(enter()).await.unwrap();
+    client.authenticate(login()).await.unwrap();
     cluster.kill(0);
     start(&mut cluster);
-    assert_refused(&run(&cluster, &["put", "a", "1"]), 3, &["user name is empty"]);
-    assert_refused(&run(&cluster, &["put", "a", "1", "--user", "root:wrong"]), 3, &["authentication failed"]);
+    assert_fails_with(&run(&cluster, &["put", "a", "1"]), 3, &["user name is empty"]);
+    assert_fails_with(&run(&cluster, &["put", "a", "1", "--user", "root:wrong"]), 3, &["authentication failed"]);
     assert!(run(&cluster, &["put", "a", "1", "--user", "root:secret"]).status.success());
     assert!(run(&cluster, &["status", "--user", "root:secret"]).status.success());
-    // Over the native API too.
+    // The native API also requires authentication.
     assert!(!run(&cluster, &["put", "a", "2", "--namespace", "default"]).status.success());
     let native = run(&cluster, &["put", "a", "2", "--namespace", "default", "--user", "root:secret"]);
     assert!(native.status.success(), "{}", String::from_utf8_lossy(&native.stderr));
     let mut client = AuthClient::connect(format!("http://{}", cluster.client(0))).await.unwrap();
     let status = client.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
     assert!(status.enabled && status.auth_revision == 3, "{status:?}");
-    client.authenticate(enter()).await.unwrap();
+    client.authenticate(login()).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! Members that keep next to no values in memory serve all of them from their disks.
+//! Members with a tiny value cache serve all values from disk.
 
 use crate::cluster;
 use concur_proto::etcdserverpb as pb;
@@ -19,7 +19,7 @@ fn start(name: &str, members: usize) -> Cluster {
     cluster(name, members).with_config("[limits]\nvalue_cache_bytes = 4096\nretained_bytes_max = 4096\n").started()
 }
 
-/// Some are empty, and the lengths of others take one byte or two.
+/// Returns a test value. Some are empty, and the others' lengths encode to one or two bytes.
 fn value(round: usize, key: usize) -> String {
     format!("{round}:{key} ").repeat(key % 40)
 }
@@ -48,7 +48,7 @@ async fn stored_values_survive_snapshot_restart_compaction_and_defragmentation()
     cluster.kill(2);
     cluster.put(0, "ready", "").await;
     let (first, second) = (fill(&cluster, 1).await, fill(&cluster, 2).await);
-    // That makes the state durable, so these two truncate what the third lacks.
+    // Defragmenting makes the state durable, so these two members truncate the log entries that the third lacks.
     for member in 0..2 {
         MaintenanceClient::new(channel(cluster.client(member))).defragment(pb::DefragmentRequest {}).await.unwrap();
     }
@@ -71,7 +71,7 @@ async fn stored_values_survive_snapshot_restart_compaction_and_defragmentation()
         assert_eq!([event.prev_kv.unwrap().value, event.kv.unwrap().value], [value(1, key), value(2, key)]);
     }
 
-    // No client writes after it, and it still ends.
+    // The compaction must finish even though no client writes after it.
     let mut maintenance = MaintenanceClient::new(channel(cluster.client(1)));
     let mut used = async || maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().db_size_in_use;
     let before = used().await;
@@ -81,25 +81,26 @@ async fn stored_values_survive_snapshot_restart_compaction_and_defragmentation()
 }
 
 #[tokio::test]
-async fn value_that_changes_on_the_disk_stops_the_member() {
+async fn on_disk_value_corruption_stops_the_member() {
     let cluster = start("stored-damage", 1);
-    let sought = "a value that is looked for";
-    cluster.put(0, "k", sought).await;
-    // More than the engine's own cache holds.
+    let target_value = "a value that is looked for";
+    cluster.put(0, "k", target_value).await;
+    // Write more than the engine's cache holds.
     let others = || (0..500).map(|key| format!("other {key}"));
     for key in others() {
         cluster.put(0, &key, &"v".repeat(100_000)).await;
     }
     MaintenanceClient::new(channel(cluster.client(0))).defragment(pb::DefragmentRequest {}).await.unwrap();
     let path = cluster.data_dir(0).join("state.redb");
-    let at = String::from_utf8(std::fs::read(&path).unwrap().iter().map(|byte| byte & 0x7f).collect()).unwrap().find(sought).unwrap();
-    std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"A", at as u64).unwrap();
-    let (mut kv, until) = (KvClient::new(channel(cluster.client(0))), Instant::now() + TIMEOUT);
-    while !cluster.log(0).contains("is not as it was written") {
-        assert!(Instant::now() < until, "{}", cluster.log_tails());
+    let offset =
+        String::from_utf8(std::fs::read(&path).unwrap().iter().map(|byte| byte & 0x7f).collect()).unwrap().find(target_value).unwrap();
+    std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"A", offset as u64).unwrap();
+    let (mut kv, deadline) = (KvClient::new(channel(cluster.client(0))), Instant::now() + TIMEOUT);
+    while !cluster.log(0).contains("checksum mismatch") {
+        assert!(Instant::now() < deadline, "{}", cluster.log_tails());
         for key in others().chain(others()).chain(["k".into()]) {
-            let Ok(answer) = kv.range(pb::RangeRequest { key: key.into(), ..Default::default() }).await else { break };
-            assert!(!answer.into_inner().kvs[0].value.starts_with(b"A"), "the changed value is served");
+            let Ok(response) = kv.range(pb::RangeRequest { key: key.into(), ..Default::default() }).await else { break };
+            assert!(!response.into_inner().kvs[0].value.starts_with(b"A"), "the corrupted value was served");
         }
     }
     assert!(!cluster.log(0).contains("panicked"), "{}", cluster.log_tails());

@@ -1,4 +1,4 @@
-//! TLS between processes, with certificates as OpenSSL makes them for etcd's users (`certificates/make.sh`).
+//! TLS between processes, with OpenSSL certificates like those of etcd deployments (`certificates/make.sh`).
 
 use crate::{concur, etcd};
 use concur_testkit::{Process, TempDir, free_address, http, text};
@@ -13,16 +13,16 @@ fn start(dir: &TempDir, name: &str, arguments: &[&str]) -> Process {
     Process::start(&mut command, &dir.join(format!("{name}.log")))
 }
 
-/// Runs a command of a client who shows a certificate.
-fn ask(endpoint: &str, authority: &str, who: &str, arguments: &[&str]) -> Output {
-    let (certificate, key) = (format!("{who}.crt"), format!("{who}.key"));
+/// Runs a client command that presents a certificate.
+fn run_with_certificate(endpoint: &str, ca_file: &str, identity: &str, arguments: &[&str]) -> Output {
+    let (certificate, key) = (format!("{identity}.crt"), format!("{identity}.key"));
     let mut command = concur();
-    command.args(arguments).args(["--endpoints", endpoint, "--timeout", "20s", "--cacert", authority]);
+    command.args(arguments).args(["--endpoints", endpoint, "--timeout", "20s", "--cacert", ca_file]);
     command.args(["--cert", &certificate, "--key", &key]).current_dir(CERTIFICATES).output().unwrap()
 }
 
 #[test]
-fn one_certificate_that_signed_itself_does_for_members_and_clients() {
+fn one_self_signed_certificate_serves_peers_and_clients() {
     let dir = TempDir::new("one-certificate");
     let (clients, peers) = ([free_address(), free_address()], [free_address(), free_address()].map(|peer| format!("https://{peer}")));
     let cluster = format!("n0={},n1={}", peers[0], peers[1]);
@@ -36,15 +36,15 @@ fn one_certificate_that_signed_itself_does_for_members_and_clients() {
         start(&dir, &format!("n{i}"), &[&urls[..], &cluster, &for_clients, &for_peers].concat())
     });
     nodes.iter_mut().for_each(Process::wait_until_ready);
-    let put = ask(&clients[0], "tls.crt", "tls", &["put", "a", "1"]);
+    let put = run_with_certificate(&clients[0], "tls.crt", "tls", &["put", "a", "1"]);
     assert!(put.status.success(), "{}", text(&put.stderr));
-    let got = ask(&clients[1], "tls.crt", "tls", &["get", "a"]);
-    assert!(text(&got.stdout).contains('1'), "{}", text(&got.stderr));
+    let get = run_with_certificate(&clients[1], "tls.crt", "tls", &["get", "a"]);
+    assert!(text(&get.stdout).contains('1'), "{}", text(&get.stderr));
 }
 
-/// `etcdctl endpoint health` takes "permission denied" for health, and "user name is empty" for none.
+/// `etcdctl endpoint health` treats "permission denied" as healthy and "user name is empty" as unhealthy.
 #[test]
-fn who_may_little_sees_that_a_member_is_healthy() {
+fn unprivileged_client_can_check_health() {
     let dir = TempDir::new("limited");
     let (client, plain, metrics, peer) = (free_address(), free_address(), free_address(), format!("http://{}", free_address()));
     let urls = format!("https://{client},http://{plain}");
@@ -65,12 +65,12 @@ fn who_may_little_sees_that_a_member_is_healthy() {
         ("user/add", r#"{"name":"app","password":"x"}"#),
         ("enable", "{}"),
     ] {
-        let answer = http::post(&plain, &format!("/v3/auth/{path}"), body);
-        assert!(answer.contains(" 200 OK"), "{path}: {answer}");
+        let response = http::post(&plain, &format!("/v3/auth/{path}"), body);
+        assert!(response.contains(" 200 OK"), "{path}: {response}");
     }
-    for who in ["app", "nobody"] {
-        let refused = ask(&client, "ca.pem", who, &["get", "health"]);
-        assert!(text(&refused.stderr).contains("permission denied"), "{who}: {}", text(&refused.stderr));
+    for identity in ["app", "nobody"] {
+        let rejected = run_with_certificate(&client, "ca.pem", identity, &["get", "health"]);
+        assert!(text(&rejected.stderr).contains("permission denied"), "{identity}: {}", text(&rejected.stderr));
     }
     for path in ["/health", "/readyz", "/livez"] {
         assert!(http::get(&metrics, path).contains(" 200 OK"), "{path}");
@@ -78,7 +78,7 @@ fn who_may_little_sees_that_a_member_is_healthy() {
 }
 
 #[test]
-fn members_and_clients_speak_tls_and_plain_beside_it() {
+fn tls_and_plaintext_listeners_coexist() {
     let dir = TempDir::new("tls");
     let file = |name: &str| format!("{CERTIFICATES}/{name}");
     let (clients, plain, peers): (Vec<_>, Vec<_>, Vec<_>) =
@@ -102,31 +102,31 @@ fn members_and_clients_speak_tls_and_plain_beside_it() {
         nodes.push(Process::start(&mut command, &dir.join(format!("log{i}"))));
     }
     nodes.iter_mut().for_each(Process::wait_until_ready);
-    let run = |arguments: &[&str], endpoint: &str, more: &[&str]| {
-        concur().args(arguments).args(["--endpoints", endpoint, "--timeout", "20s"]).args(more).output().unwrap()
+    let run = |arguments: &[&str], endpoint: &str, extra_args: &[&str]| {
+        concur().args(arguments).args(["--endpoints", endpoint, "--timeout", "20s"]).args(extra_args).output().unwrap()
     };
     let (ca, cert, key) = (file("ca.pem"), file("client.crt"), file("client.key"));
-    let with = ["--cacert", ca.as_str(), "--cert", cert.as_str(), "--key", key.as_str()];
-    let put = run(&["put", "a", "1"], &clients[0], &with);
+    let tls_args = ["--cacert", ca.as_str(), "--cert", cert.as_str(), "--key", key.as_str()];
+    let put = run(&["put", "a", "1"], &clients[0], &tls_args);
     assert!(put.status.success(), "{}", text(&put.stderr));
     for endpoint in [&clients[1], &clients[2]] {
-        let got = run(&["get", "a"], &format!("https://{endpoint}"), &with);
-        assert!(text(&got.stdout).contains('1'), "{}", text(&got.stderr));
+        let get = run(&["get", "a"], &format!("https://{endpoint}"), &tls_args);
+        assert!(text(&get.stdout).contains('1'), "{}", text(&get.stderr));
     }
-    let native = run(&["put", "b", "2", "-n", "default"], &format!("https://{}", clients[1]), &with);
+    let native = run(&["put", "b", "2", "-n", "default"], &format!("https://{}", clients[1]), &tls_args);
     assert!(native.status.success(), "{}", text(&native.stderr));
-    let got = run(&["get", "a"], &plain[0], &[]);
-    assert!(text(&got.stdout).contains('1'), "a plain listener beside the other: {}", text(&got.stderr));
-    let nameless = run(&["get", "a"], &format!("https://{}", clients[0]), &["--cacert", &ca]);
-    assert_eq!(nameless.status.code(), Some(2), "{}", text(&nameless.stdout));
-    let distrusting = run(&["get", "a"], &format!("https://{}", clients[0]), &["--cert", &cert, "--key", &key, "--cacert", &cert]);
-    assert_eq!(distrusting.status.code(), Some(2), "{}", text(&distrusting.stdout));
-    let members = run(&["members"], &clients[0], &with);
+    let get = run(&["get", "a"], &plain[0], &[]);
+    assert!(text(&get.stdout).contains('1'), "the plaintext listener also serves: {}", text(&get.stderr));
+    let without_certificate = run(&["get", "a"], &format!("https://{}", clients[0]), &["--cacert", &ca]);
+    assert_eq!(without_certificate.status.code(), Some(2), "{}", text(&without_certificate.stdout));
+    let wrong_ca = run(&["get", "a"], &format!("https://{}", clients[0]), &["--cert", &cert, "--key", &key, "--cacert", &cert]);
+    assert_eq!(wrong_ca.status.code(), Some(2), "{}", text(&wrong_ca.stdout));
+    let members = run(&["members"], &clients[0], &tls_args);
     assert!(text(&members.stdout).contains(&format!("https://{}", clients[0])), "{}", text(&members.stdout));
 }
 
 #[test]
-fn certificates_that_nodes_make_are_enough_to_encrypt() {
+fn auto_tls_encrypts_with_generated_certificates() {
     let dir = TempDir::new("auto-tls");
     let (client, peer, log) = (free_address(), free_address(), dir.join("log"));
     let mut command = etcd();
@@ -138,7 +138,7 @@ fn certificates_that_nodes_make_are_enough_to_encrypt() {
     node.wait_until_ready();
     let put = concur().args(["put", "a", "1", "--insecure-skip-tls-verify", "--endpoints", &client]).output().unwrap();
     assert!(put.status.success(), "{}", text(&put.stderr));
-    let made = dir.join("data/tls/clients/cert.pem").display().to_string();
-    let got = concur().args(["get", "a", "--cacert", &made, "--endpoints", &client]).output().unwrap();
-    assert!(text(&got.stdout).contains('1'), "{}", text(&got.stderr));
+    let generated_certificate = dir.join("data/tls/clients/cert.pem").display().to_string();
+    let get = concur().args(["get", "a", "--cacert", &generated_certificate, "--endpoints", &client]).output().unwrap();
+    assert!(text(&get.stdout).contains('1'), "{}", text(&get.stderr));
 }

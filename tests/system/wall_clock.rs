@@ -1,6 +1,6 @@
-//! A member's wall clock is set forward and back while it runs: no lease ends before its time, and none outlives it.
+//! A member's wall clock jumps forward and back while it runs. No lease may expire early or late.
 //!
-//! The clock is set for the process alone, by a library that is loaded before the system's and adds what a file says.
+//! An `LD_PRELOAD` library shifts the clock of that process alone, by an offset that it reads from a file.
 
 use crate::cluster;
 use concur_proto::etcdserverpb as pb;
@@ -12,7 +12,7 @@ use std::process::Command;
 
 const HOUR_S: i64 = 3600;
 
-const CLOCK: &str = r#"
+const CLOCK_SHIM_SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <stdio.h>
 #include <stdlib.h>
@@ -34,58 +34,58 @@ int clock_gettime(clockid_t which, struct timespec *now) {
 }
 "#;
 
-/// Builds the clock, and answers with its library.
-fn build_clock(dir: &Path) -> PathBuf {
+/// Compiles the clock shim and returns the library's path.
+fn build_clock_shim(dir: &Path) -> PathBuf {
     let (source, library) = (dir.join("clock.c"), dir.join("clock.so"));
-    std::fs::write(&source, CLOCK).unwrap();
+    std::fs::write(&source, CLOCK_SHIM_SOURCE).unwrap();
     Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).success();
     library
 }
 
-/// Grants a lease through a member; the answer is its number.
+/// Grants a lease through a member and returns its ID.
 async fn grant(cluster: &Cluster, i: usize, seconds: i64) -> i64 {
     let mut leases = LeaseClient::new(channel(cluster.client(i)));
     cluster.retry(async || leases.lease_grant(pb::LeaseGrantRequest { ttl: seconds, id: 0 }).await).await.into_inner().id
 }
 
-/// How many seconds a lease has left at a member; nothing is left of one that has ended.
-async fn left(cluster: &Cluster, i: usize, id: i64) -> Option<i64> {
+/// Returns a lease's remaining TTL on a member in seconds, or `None` if it has expired.
+async fn remaining_ttl(cluster: &Cluster, i: usize, id: i64) -> Option<i64> {
     let mut leases = LeaseClient::new(channel(cluster.client(i)));
-    let answer = leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false }).await;
-    let left = answer.unwrap_or_else(|status| panic!("{status}\n{}", cluster.log_tails())).into_inner().ttl;
-    (left >= 0).then_some(left)
+    let response = leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false }).await;
+    let remaining = response.unwrap_or_else(|status| panic!("{status}\n{}", cluster.log_tails())).into_inner().ttl;
+    (remaining >= 0).then_some(remaining)
 }
 
 #[tokio::test]
-async fn leases_last_as_long_as_they_should_whatever_a_wall_clock_says() {
+async fn lease_expiry_is_unaffected_by_wall_clock_jumps() {
     let mut cluster = cluster("clock", 3);
-    let (library, by) = (build_clock(cluster.dir()), cluster.dir().join("by"));
-    let set = |seconds: i64| {
-        // Whole at every moment: the members read it all the time.
-        std::fs::write(by.with_extension("new"), seconds.to_string()).unwrap();
-        std::fs::rename(by.with_extension("new"), &by).unwrap();
+    let (library, offset_file) = (build_clock_shim(cluster.dir()), cluster.dir().join("by"));
+    let set_offset = |seconds: i64| {
+        // Replace the file atomically, because the member reads it constantly.
+        std::fs::write(offset_file.with_extension("new"), seconds.to_string()).unwrap();
+        std::fs::rename(offset_file.with_extension("new"), &offset_file).unwrap();
     };
-    set(0);
+    set_offset(0);
     cluster.set_env(0, "LD_PRELOAD", library);
-    cluster.set_env(0, "WALL_CLOCK_OFF_BY", &by);
+    cluster.set_env(0, "WALL_CLOCK_OFF_BY", &offset_file);
     let cluster = cluster.started();
     cluster.put(0, "ready", "").await;
     for seconds in [HOUR_S, -HOUR_S, 0] {
         let long = grant(&cluster, 1, HOUR_S / 2).await;
         let before = grant(&cluster, 0, 2).await;
-        set(seconds);
-        // What is proposed through the member carries its clock, also to those whose clock is right.
+        set_offset(seconds);
+        // A proposal through this member carries its clock reading to the members whose clocks are correct.
         cluster.put(0, "set", &seconds.to_string()).await;
         let after = grant(&cluster, 0, 2).await;
         for short in [before, after] {
-            wait_until!(cluster, left(&cluster, 2, short).await.is_none());
+            wait_until!(cluster, remaining_ttl(&cluster, 2, short).await.is_none());
         }
         for i in 0..3 {
-            let left = left(&cluster, i, long).await.unwrap_or_default();
-            let least = HOUR_S / 2 - 2 * i64::try_from(TIMEOUT.as_secs()).unwrap();
+            let remaining = remaining_ttl(&cluster, i, long).await.unwrap_or_default();
+            let remaining_min = HOUR_S / 2 - 2 * i64::try_from(TIMEOUT.as_secs()).unwrap();
             assert!(
-                (least..=HOUR_S / 2 + 1).contains(&left),
-                "n{i}: {left} s are left of half an hour, the clock being off by {seconds} s"
+                (remaining_min..=HOUR_S / 2 + 1).contains(&remaining),
+                "n{i}: a 30-minute lease has {remaining} s left with a clock offset of {seconds} s"
             );
         }
     }

@@ -1,14 +1,14 @@
-//! The generator without the rest of the program.
+//! The load generator as a standalone binary, without the rest of `concur`.
 
 use clap::Parser;
 
-/// Load a cluster and measure it.
+/// Generate load on a cluster and measure its performance.
 #[derive(Parser)]
-struct Program {
+struct Cli {
     #[command(flatten)]
     bench: concur_bench::BenchArgs,
 }
 
 fn main() {
-    std::process::exit(concur_bench::run(Program::parse().bench));
+    std::process::exit(concur_bench::run(Cli::parse().bench));
 }

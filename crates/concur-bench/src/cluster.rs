@@ -1,13 +1,12 @@
-//! A cluster of real processes on this machine, started for a measurement and gone after it.
+//! A local cluster of real processes that lives for one measurement.
 //!
-//! Concur and etcd take the same flags, so that one description starts either. Every node gets free ports of the loopback
-//! interface and an empty data directory. A cluster is ready when every node has acknowledged a put. It is ended by
-//! dropping it; should this process die first, however it dies, a small shell that waits on a pipe from it ends the nodes
-//! and removes their data.
+//! Concur and etcd accept the same flags, so one description starts either. Every node gets free loopback ports and an empty data
+//! directory. A cluster is ready when every node has acknowledged a put. Dropping it stops the nodes. If this process dies first, for any
+//! reason, a watchdog shell that waits on a pipe kills the nodes and removes their data.
 //!
-//! What is not here: clusters on several machines, TLS.
+//! Multi-machine clusters and TLS are not supported.
 
-mod members;
+mod membership;
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -20,81 +19,81 @@ use std::time::{Duration, Instant};
 use concur_proto::etcdserverpb::{StatusRequest, StatusResponse};
 
 use crate::BenchError;
+use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
 use crate::load;
-use crate::syncs;
-use crate::wire::{Call, Caller, Endpoint, Failure, Link};
-use members::Members;
+use crate::sync_trace;
+use membership::MembershipClient;
 
-/// Nodes of a cluster.
+/// The default cluster size.
 pub(crate) const NODES: usize = 3;
-/// How long a cluster may take until every node acknowledges a put.
-const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How long a member may take to join or to come back.
-const CHANGED_WITHIN: Duration = Duration::from_secs(900);
-/// How often readiness is asked for.
-const ASK_EVERY: Duration = Duration::from_millis(20);
-/// How long one question may wait for its answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Attempts to start a cluster: another program may take a port between its choice and its use.
-const STARTS_MAX: usize = 3;
-/// How many of a failed node's last messages are shown.
-const MESSAGES_SHOWN: usize = 12;
+/// How long to wait for every node to acknowledge a put.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a member to join or restart.
+const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(900);
+/// The interval between readiness checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of a single readiness or status request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Starting is retried because another process may bind a chosen port before the node does.
+const START_ATTEMPTS_MAX: usize = 3;
+/// The number of log lines shown for a failed node.
+const LOG_TAIL_LINES: usize = 12;
 
-/// How long something took that happened to a cluster.
-pub(crate) struct Took {
-    pub(crate) time: Duration,
-    /// When a member was promoted, if one was.
+/// The timing of a cluster event, such as a join or a restart.
+pub(crate) struct EventTiming {
+    pub(crate) elapsed: Duration,
+    /// The time until the member was promoted, if the event included a promotion.
     pub(crate) promoted: Option<Duration>,
-    /// Whether the benchmark stopped waiting for that member to serve.
+    /// Whether the benchmark timed out waiting for that member to serve.
     pub(crate) given_up: bool,
 }
 
-impl From<Duration> for Took {
-    fn from(time: Duration) -> Self {
-        Self { time, promoted: None, given_up: false }
+impl From<Duration> for EventTiming {
+    fn from(elapsed: Duration) -> Self {
+        Self { elapsed, promoted: None, given_up: false }
     }
 }
 
-/// A program that serves etcd's API and how it is started.
+/// A binary that serves etcd's API, with its arguments.
 #[derive(Debug, Clone)]
-pub(crate) struct System {
-    /// Its name in tables.
+pub(crate) struct SystemUnderTest {
+    /// The name shown in reports.
     pub(crate) name: String,
-    pub(crate) program: PathBuf,
-    /// Arguments before the flags that all systems share.
-    pub(crate) leading: Vec<String>,
-    /// Arguments after them.
-    pub(crate) trailing: Vec<String>,
+    pub(crate) binary: PathBuf,
+    /// Arguments before the flags common to all systems.
+    pub(crate) leading_args: Vec<String>,
+    /// Arguments after the common flags.
+    pub(crate) trailing_args: Vec<String>,
 }
 
 /// A running cluster.
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
-    /// Processes that do nothing but take processor time.
-    busy: Vec<Child>,
+    /// CPU-bound processes that compete with the nodes.
+    busy_processes: Vec<Child>,
     dir: PathBuf,
-    guard: Option<Child>,
+    watchdog: Option<Child>,
     keep: bool,
 }
 
 struct Node {
     name: String,
     client: Endpoint,
-    /// The settings for its start and restarts.
-    entry: Entry,
+    /// The settings used for the first start and for restarts.
+    bootstrap: BootstrapConfig,
     process: Child,
 }
 
-/// How a node comes into its cluster.
+/// The settings with which a node bootstraps or joins its cluster.
 #[derive(Debug, Clone)]
-struct Entry {
-    /// Its ports for clients and for peers.
+struct BootstrapConfig {
+    /// The client port and the peer port.
     ports: (u16, u16),
-    /// All members, as a flag names them.
-    members: String,
+    /// The value of `--initial-cluster`.
+    initial_cluster: String,
     /// `new` or `existing`.
-    state: &'static str,
-    /// The member's id, where it was added to a running cluster.
+    initial_cluster_state: &'static str,
+    /// The member ID, if the node was added to a running cluster.
     id: Option<u64>,
 }
 
@@ -102,120 +101,126 @@ fn peer_url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// How a cluster is started.
+/// Options for starting a cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Start<'a> {
-    pub(crate) system: &'a System,
-    /// Its directory, made and removed by the cluster, within one of this program's own that may go when it is empty.
+pub(crate) struct ClusterOptions<'a> {
+    pub(crate) system: &'a SystemUnderTest,
+    /// The directory that the cluster creates and removes. Its parent belongs to this process and may be removed once empty.
     pub(crate) dir: &'a Path,
-    /// Whether the nodes' synchronisations are traced.
+    /// Whether to trace the nodes' disk syncs.
     pub(crate) traced: bool,
-    /// Whether data and messages stay when the cluster ends.
+    /// Whether to keep data and logs after the cluster stops.
     pub(crate) keep: bool,
     /// Extra arguments for each node. If empty, the cluster has [`NODES`] nodes without any.
-    pub(crate) apart: &'a [Vec<String>],
+    pub(crate) node_args: &'a [Vec<String>],
 }
 
 impl Cluster {
     /// Starts the nodes and waits until each acknowledges a put.
-    pub(crate) fn start(start: Start) -> Result<Cluster, BenchError> {
+    pub(crate) fn start(options: ClusterOptions) -> Result<Cluster, BenchError> {
         let mut attempt = 1;
         loop {
-            match Cluster::start_once(start) {
-                Err(BenchError::NodeEnded { .. }) if attempt < STARTS_MAX => attempt += 1,
+            match Cluster::start_once(options) {
+                Err(BenchError::NodeExited { .. }) if attempt < START_ATTEMPTS_MAX => attempt += 1,
                 outcome => return outcome,
             }
         }
     }
 
-    fn start_once(start: Start) -> Result<Cluster, BenchError> {
-        fs::create_dir_all(start.dir).map_err(|error| at(start.dir, error))?;
-        // Built up in place, so that whatever fails, the nodes started so far are ended with it.
-        let mut cluster = Cluster { nodes: Vec::new(), busy: Vec::new(), dir: start.dir.to_owned(), guard: None, keep: start.keep };
-        let count = if start.apart.is_empty() { NODES } else { start.apart.len() };
+    fn start_once(options: ClusterOptions) -> Result<Cluster, BenchError> {
+        fs::create_dir_all(options.dir).map_err(|error| path_error(options.dir, error))?;
+        // Construct the cluster first, so that on any failure its `Drop` kills the nodes already started.
+        let mut cluster =
+            Cluster { nodes: Vec::new(), busy_processes: Vec::new(), dir: options.dir.to_owned(), watchdog: None, keep: options.keep };
+        let count = if options.node_args.is_empty() { NODES } else { options.node_args.len() };
         let ports = free_ports(2 * count)?;
         let (clients, peers) = ports.split_at(count);
         let members: Vec<String> = (0..count).map(|node| format!("n{}={}", node + 1, peer_url(peers[node]))).collect();
         for node in 0..count {
-            let entry = Entry { ports: (clients[node], peers[node]), members: members.join(","), state: "new", id: None };
-            let started = Node::start(start, node, entry)?;
+            let bootstrap = BootstrapConfig {
+                ports: (clients[node], peers[node]),
+                initial_cluster: members.join(","),
+                initial_cluster_state: "new",
+                id: None,
+            };
+            let started = Node::start(options, node, bootstrap)?;
             cluster.nodes.push(started);
-            cluster.renew_guard()?;
+            cluster.restart_watchdog()?;
         }
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
-    /// Adds a member, and measures from its start until it acknowledges a put after its promotion.
-    pub(crate) fn join(&mut self, start: Start) -> Result<Took, BenchError> {
-        let (runtime, place, ports) = (load::runtime()?, self.nodes.len(), free_ports(2)?);
+    /// Adds a member and measures the time from its start until it acknowledges a put after its promotion.
+    pub(crate) fn join(&mut self, options: ClusterOptions) -> Result<EventTiming, BenchError> {
+        let (runtime, index, ports) = (load::runtime()?, self.nodes.len(), free_ports(2)?);
         let url = peer_url(ports[1]);
-        let (server, within) = (&self.nodes[0].client, CHANGED_WITHIN);
-        let id = runtime.block_on(async { Members::through(server)?.add(&url, within).await })?;
-        let members = format!("{},n{}={url}", self.nodes[0].entry.members, place + 1);
-        let entry = Entry { ports: (ports[0], ports[1]), members, state: "existing", id: Some(id) };
-        let began = Instant::now();
-        self.nodes.push(Node::start(start, place, entry)?);
-        self.renew_guard()?;
+        let (server, timeout) = (&self.nodes[0].client, MEMBER_CHANGE_TIMEOUT);
+        let id = runtime.block_on(async { MembershipClient::connect(server)?.add(&url, timeout).await })?;
+        let initial_cluster = format!("{},n{}={url}", self.nodes[0].bootstrap.initial_cluster, index + 1);
+        let bootstrap = BootstrapConfig { ports: (ports[0], ports[1]), initial_cluster, initial_cluster_state: "existing", id: Some(id) };
+        let started_at = Instant::now();
+        self.nodes.push(Node::start(options, index, bootstrap)?);
+        self.restart_watchdog()?;
         let server = &self.nodes[0].client;
-        runtime.block_on(async { Members::through(server)?.promote(id, within).await })?;
-        let promoted = began.elapsed();
-        // etcd promotes a learner that has yet to load its snapshot, and that one votes only once it has applied its promotion.
-        let given_up = self.wait_for(place, READY_WITHIN).is_err();
+        runtime.block_on(async { MembershipClient::connect(server)?.promote(id, timeout).await })?;
+        let promoted = started_at.elapsed();
+        // etcd may promote a learner that has not loaded its snapshot yet. That member votes only once it has applied its promotion.
+        let given_up = self.wait_for_node(index, READY_TIMEOUT).is_err();
         self.check_alive()?;
-        Ok(Took { time: began.elapsed(), promoted: Some(promoted), given_up })
+        Ok(EventTiming { elapsed: started_at.elapsed(), promoted: Some(promoted), given_up })
     }
 
     /// Removes the member that joined last, and deletes its data.
-    pub(crate) fn leave(&mut self) -> Result<(), BenchError> {
-        let Some(id) = self.nodes.last().and_then(|node| node.entry.id) else { return Ok(()) };
+    pub(crate) fn remove_last_member(&mut self) -> Result<(), BenchError> {
+        let Some(id) = self.nodes.last().and_then(|node| node.bootstrap.id) else { return Ok(()) };
         let server = &self.nodes[0].client;
-        load::runtime()?.block_on(async { Members::through(server)?.remove(id, CHANGED_WITHIN).await })?;
+        load::runtime()?.block_on(async { MembershipClient::connect(server)?.remove(id, MEMBER_CHANGE_TIMEOUT).await })?;
         if let Some(mut node) = self.nodes.pop() {
-            let guarded = self.renew_guard();
-            end(&mut node.process);
-            guarded?;
+            let watchdog_result = self.restart_watchdog();
+            kill_and_wait(&mut node.process);
+            watchdog_result?;
             drop(fs::remove_dir_all(self.dir.join(&node.name)));
         }
         Ok(())
     }
 
-    /// Kills a node and starts it again; returns how long it took from then until it acknowledged a put.
-    pub(crate) fn restart(&mut self, start: Start, place: usize) -> Result<Duration, BenchError> {
-        let mut node = self.nodes.remove(place);
-        let guarded = self.renew_guard();
-        end(&mut node.process);
-        guarded?;
-        let began = Instant::now();
-        self.nodes.insert(place, Node::start(start, place, node.entry)?);
-        self.renew_guard()?;
-        self.wait_for(place, CHANGED_WITHIN)?;
-        Ok(began.elapsed())
+    /// Kills and restarts a node. Returns the time from the restart until it acknowledges a put.
+    pub(crate) fn restart(&mut self, options: ClusterOptions, index: usize) -> Result<Duration, BenchError> {
+        let mut node = self.nodes.remove(index);
+        let watchdog_result = self.restart_watchdog();
+        kill_and_wait(&mut node.process);
+        watchdog_result?;
+        let started_at = Instant::now();
+        self.nodes.insert(index, Node::start(options, index, node.bootstrap)?);
+        self.restart_watchdog()?;
+        self.wait_for_node(index, MEMBER_CHANGE_TIMEOUT)?;
+        Ok(started_at.elapsed())
     }
 
-    /// Kills all nodes, starts them again, and waits until each acknowledges a put.
-    pub(crate) fn restart_all(&mut self, start: Start) -> Result<(), BenchError> {
-        self.end_nodes();
-        for Node { entry, .. } in std::mem::take(&mut self.nodes) {
-            self.nodes.push(Node::start(start, self.nodes.len(), entry)?);
-            self.renew_guard()?;
+    /// Kills and restarts all nodes, and waits until each acknowledges a put.
+    pub(crate) fn restart_all(&mut self, options: ClusterOptions) -> Result<(), BenchError> {
+        self.stop_nodes();
+        for Node { bootstrap, .. } in std::mem::take(&mut self.nodes) {
+            self.nodes.push(Node::start(options, self.nodes.len(), bootstrap)?);
+            self.restart_watchdog()?;
         }
-        (0..self.nodes.len()).try_for_each(|place| self.wait_for(place, CHANGED_WITHIN))
+        (0..self.nodes.len()).try_for_each(|index| self.wait_for_node(index, MEMBER_CHANGE_TIMEOUT))
     }
 
-    /// Runs this many busy processes beside the nodes, each competing for a core.
-    pub(crate) fn keep_busy(&mut self, processes: usize) -> Result<(), BenchError> {
-        let mut before = std::mem::take(&mut self.busy);
-        let guarded = self.renew_guard();
-        before.iter_mut().for_each(end);
-        guarded?;
+    /// Runs this many CPU-bound processes alongside the nodes, replacing any earlier ones.
+    pub(crate) fn set_busy_processes(&mut self, processes: usize) -> Result<(), BenchError> {
+        let mut before = std::mem::take(&mut self.busy_processes);
+        let watchdog_result = self.restart_watchdog();
+        before.iter_mut().for_each(kill_and_wait);
+        watchdog_result?;
         for _ in 0..processes {
             let mut command = Command::new("sh");
             command.args(["-c", "while :; do :; done"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-            own_group(&mut command);
-            let started = command.spawn().map_err(|error| BenchError::Failed(format!("a busy process cannot start: {error}")))?;
-            self.busy.push(started);
-            self.renew_guard()?;
+            set_own_process_group(&mut command);
+            let started = command.spawn().map_err(|error| BenchError::Failed(format!("cannot start a CPU-bound process: {error}")))?;
+            self.busy_processes.push(started);
+            self.restart_watchdog()?;
         }
         Ok(())
     }
@@ -224,20 +229,20 @@ impl Cluster {
         self.nodes.iter().map(|node| node.process.id()).collect()
     }
 
-    /// All nodes' endpoints, in the order of their names.
+    /// Returns the client endpoints, ordered by node name.
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
         self.nodes.iter().map(|node| node.client.clone()).collect()
     }
 
-    /// The leader's index; `None` if there is no leader or the nodes cannot say.
+    /// Returns the leader's index, or `None` if no node reports being the leader.
     pub(crate) fn leader(&self) -> Result<Option<usize>, BenchError> {
         let runtime = load::runtime()?;
         let leader = runtime.block_on(async {
-            for (place, node) in self.nodes.iter().enumerate() {
-                let mut caller = Caller::new(Link::new(node.client.clone(), ANSWER_WITHIN), ANSWER_WITHIN);
-                let Ok(status) = caller.call::<StatusResponse>(Call::Status, &StatusRequest::default()).await else { continue };
+            for (index, node) in self.nodes.iter().enumerate() {
+                let mut caller = UnaryClient::new(SharedConnection::new(node.client.clone(), REQUEST_TIMEOUT), REQUEST_TIMEOUT);
+                let Ok(status) = caller.call::<StatusResponse>(RpcMethod::Status, &StatusRequest::default()).await else { continue };
                 if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader) {
-                    return Some(place);
+                    return Some(index);
                 }
             }
             None
@@ -245,96 +250,99 @@ impl Cluster {
         Ok(leader)
     }
 
-    /// Ends the nodes and returns what was traced of each.
-    pub(crate) fn end_and_read_traces(mut self) -> Result<Vec<String>, BenchError> {
-        self.end_nodes();
-        let deadline = Instant::now() + READY_WITHIN;
+    /// Stops the nodes and returns the strace output of each.
+    pub(crate) fn stop_and_read_traces(mut self) -> Result<Vec<String>, BenchError> {
+        self.stop_nodes();
+        let deadline = Instant::now() + READY_TIMEOUT;
         let mut traces = Vec::new();
         for node in &self.nodes {
-            let path = trace_file(&self.dir, &node.name);
-            // The tracer is not a child of this process; its last line shows that it has finished.
+            let path = trace_path(&self.dir, &node.name);
+            // The tracer is not a child of this process, so only its last line shows that it has finished.
             loop {
-                let trace = fs::read_to_string(&path).map_err(|error| at(&path, error))?;
+                let trace = fs::read_to_string(&path).map_err(|error| path_error(&path, error))?;
                 let ended = format!("{} ", node.process.id());
-                if trace.lines().rev().any(|line| line.starts_with(&ended) && line.contains("+++ killed by SIGKILL +++")) {
+                if trace
+                    .lines()
+                    .rev()
+                    .any(|command_line| command_line.starts_with(&ended) && command_line.contains("+++ killed by SIGKILL +++"))
+                {
                     traces.push(trace);
                     break;
                 }
                 if Instant::now() > deadline {
-                    return Err(BenchError::Failed(format!("strace did not finish {}", path.display())));
+                    return Err(BenchError::Failed(format!("strace did not finish writing {}", path.display())));
                 }
-                thread::sleep(ASK_EVERY);
+                thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(traces)
     }
 
-    /// Starts the shell that ends the present nodes when this process is gone, in place of the one for fewer nodes.
-    fn renew_guard(&mut self) -> Result<(), BenchError> {
+    /// Replaces the watchdog with a new shell that kills the current set of processes if this process dies.
+    fn restart_watchdog(&mut self) -> Result<(), BenchError> {
         let remove =
             if self.keep { ":" } else { "for i in 1 2 3 4 5; do rm -rf -- \"$dir\" 2>/dev/null && break; done; rmdir -- \"${dir%/*}\"" };
         let script = format!("dir=$1; shift; read -r _; kill -9 \"$@\" 2>/dev/null; {remove}");
         let mut command = Command::new("sh");
         command.arg("-c").arg(script).arg("sh").arg(&self.dir);
-        command.args(self.pids().into_iter().chain(self.busy.iter().map(Child::id)).map(|pid| pid.to_string()));
+        command.args(self.pids().into_iter().chain(self.busy_processes.iter().map(Child::id)).map(|pid| pid.to_string()));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        own_group(&mut command);
-        let guard =
-            command.spawn().map_err(|error| BenchError::Failed(format!("the shell that guards the nodes cannot start: {error}")))?;
-        // The old one goes last, so that an interrupt always finds a guard.
-        self.end_guard();
-        self.guard = Some(guard);
+        set_own_process_group(&mut command);
+        let watchdog = command.spawn().map_err(|error| BenchError::Failed(format!("cannot start the watchdog shell: {error}")))?;
+        // Stop the old watchdog last, so that one is running whenever an interrupt arrives.
+        self.stop_watchdog();
+        self.watchdog = Some(watchdog);
         Ok(())
     }
 
-    /// The guard goes first, so that it never acts on a process number that has been given to another.
-    fn end_guard(&mut self) {
-        if let Some(mut guard) = self.guard.take() {
-            end(&mut guard);
+    /// Must run before the nodes are stopped, so that the watchdog never signals a reused PID.
+    fn stop_watchdog(&mut self) {
+        if let Some(mut watchdog) = self.watchdog.take() {
+            kill_and_wait(&mut watchdog);
         }
     }
 
-    fn end_nodes(&mut self) {
-        self.end_guard();
-        self.busy.iter_mut().chain(self.nodes.iter_mut().map(|node| &mut node.process)).for_each(end);
+    fn stop_nodes(&mut self) {
+        self.stop_watchdog();
+        self.busy_processes.iter_mut().chain(self.nodes.iter_mut().map(|node| &mut node.process)).for_each(kill_and_wait);
     }
 
     fn wait_ready(&mut self) -> Result<(), BenchError> {
-        (0..self.nodes.len()).try_for_each(|place| self.wait_for(place, READY_WITHIN))
+        (0..self.nodes.len()).try_for_each(|index| self.wait_for_node(index, READY_TIMEOUT))
     }
 
     /// Waits until a node acknowledges a put.
-    fn wait_for(&mut self, place: usize, within: Duration) -> Result<(), BenchError> {
+    fn wait_for_node(&mut self, index: usize, timeout: Duration) -> Result<(), BenchError> {
         let runtime = load::runtime()?;
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         loop {
             self.check_alive()?;
-            let node = &self.nodes[place];
-            let Err(failure) = runtime.block_on(load::probe(&node.client, ANSWER_WITHIN)) else { return Ok(()) };
+            let node = &self.nodes[index];
+            let Err(failure) = runtime.block_on(load::check_ready(&node.client, REQUEST_TIMEOUT)) else { return Ok(()) };
             if Instant::now() > deadline {
-                return Err(self.not_ready(place, within, failure));
+                return Err(self.not_ready_error(index, timeout, failure));
             }
-            thread::sleep(ASK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// An error if a node has ended by itself.
+    /// Returns an error if a node has exited unexpectedly.
     pub(crate) fn check_alive(&mut self) -> Result<(), BenchError> {
         for node in &mut self.nodes {
             if let Ok(Some(status)) = node.process.try_wait() {
-                let messages = last_lines(&message_file(&self.dir, &node.name));
-                return Err(BenchError::NodeEnded { node: node.name.clone(), status: status.to_string(), messages });
+                let log_tail = read_log_tail(&log_path(&self.dir, &node.name));
+                return Err(BenchError::NodeExited { node: node.name.clone(), status: status.to_string(), log_tail });
             }
         }
         Ok(())
     }
 
-    fn not_ready(&self, place: usize, within: Duration, failure: Failure) -> BenchError {
-        let node = &self.nodes[place];
-        let messages = last_lines(&message_file(&self.dir, &node.name));
-        let waited_s = within.as_secs();
+    fn not_ready_error(&self, index: usize, timeout: Duration, failure: CallError) -> BenchError {
+        let node = &self.nodes[index];
+        let messages = read_log_tail(&log_path(&self.dir, &node.name));
+        let waited_s = timeout.as_secs();
         BenchError::Failed(format!(
-            "node {} at {} acknowledged no put within {waited_s} s: {failure}; its last messages:\n{messages}",
+            "node {} at {} did not acknowledge a put within {waited_s} s: {failure}; last log lines:\n{messages}",
             node.name, node.client
         ))
     }
@@ -342,56 +350,56 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.end_nodes();
+        self.stop_nodes();
         if !self.keep {
-            // Left-over data hurts nobody; a tracer may still be writing its last line.
+            // Removal can fail while a tracer writes its last line. Leftover data is harmless.
             drop(fs::remove_dir_all(&self.dir));
         }
     }
 }
 
 impl Node {
-    fn start(start: Start, node: usize, entry: Entry) -> Result<Node, BenchError> {
+    fn start(options: ClusterOptions, node: usize, bootstrap: BootstrapConfig) -> Result<Node, BenchError> {
         let name = format!("n{}", node + 1);
-        let (client, peer) = entry.ports;
+        let (client, peer) = bootstrap.ports;
         let (client_url, peer_url) = (format!("http://127.0.0.1:{client}"), peer_url(peer));
-        let data_dir = start.dir.join(&name);
-        let messages = message_file(start.dir, &name);
-        let log = File::options().create(true).append(true).open(&messages).map_err(|error| at(&messages, error))?;
-        let second = log.try_clone().map_err(|error| at(&messages, error))?;
-        let mut line = if start.traced { syncs::tracer(&trace_file(start.dir, &name)) } else { Vec::new() };
-        line.push(start.system.program.display().to_string());
-        line.extend(start.system.leading.iter().cloned());
-        let mut command = Command::new(&line[0]);
-        command.args(&line[1..]);
+        let data_dir = options.dir.join(&name);
+        let messages = log_path(options.dir, &name);
+        let log = File::options().create(true).append(true).open(&messages).map_err(|error| path_error(&messages, error))?;
+        let stderr_log = log.try_clone().map_err(|error| path_error(&messages, error))?;
+        let mut command_line = if options.traced { sync_trace::strace_command(&trace_path(options.dir, &name)) } else { Vec::new() };
+        command_line.push(options.system.binary.display().to_string());
+        command_line.extend(options.system.leading_args.iter().cloned());
+        let mut command = Command::new(&command_line[0]);
+        command.args(&command_line[1..]);
         command.args(["--name", &name]).arg("--data-dir").arg(&data_dir);
         command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
         command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
         command.args([
             "--initial-cluster",
-            &entry.members,
+            &bootstrap.initial_cluster,
             "--initial-cluster-state",
-            entry.state,
+            bootstrap.initial_cluster_state,
             "--initial-cluster-token",
             "concur-bench",
         ]);
-        command.args(&start.system.trailing).args(start.apart.get(node).into_iter().flatten());
-        command.stdin(Stdio::null()).stdout(log).stderr(second);
-        own_group(&mut command);
-        let process = command.spawn().map_err(|error| BenchError::Failed(format!("{} cannot be started: {error}", line[0])))?;
-        Ok(Node { name, client: Endpoint::loopback(client), entry, process })
+        command.args(&options.system.trailing_args).args(options.node_args.get(node).into_iter().flatten());
+        command.stdin(Stdio::null()).stdout(log).stderr(stderr_log);
+        set_own_process_group(&mut command);
+        let process = command.spawn().map_err(|error| BenchError::Failed(format!("cannot start {}: {error}", command_line[0])))?;
+        Ok(Node { name, client: Endpoint::loopback(client), bootstrap, process })
     }
 }
 
-fn message_file(dir: &Path, name: &str) -> PathBuf {
+fn log_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.log"))
 }
 
-fn trace_file(dir: &Path, name: &str) -> PathBuf {
+fn trace_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.strace"))
 }
 
-fn last_lines(path: &Path) -> String {
+fn read_log_tail(path: &Path) -> String {
     let mut text = Vec::new();
     let read = File::open(path).and_then(|mut file| file.read_to_end(&mut text));
     if read.is_err() {
@@ -399,26 +407,26 @@ fn last_lines(path: &Path) -> String {
     }
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(MESSAGES_SHOWN)..].join("\n")
+    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
-/// Ends a child and waits for it; one that has ended already is no error.
-fn end(child: &mut Child) {
+/// Kills and reaps a child. It is not an error if the child has already exited.
+fn kill_and_wait(child: &mut Child) {
     drop(child.kill());
     drop(child.wait());
 }
 
-/// A signal from the terminal reaches only this program, which then ends its nodes in order.
-fn own_group(command: &mut Command) {
+/// With separate process groups, a terminal signal reaches only this process, which then stops its nodes in order.
+fn set_own_process_group(command: &mut Command) {
     #[cfg(unix)]
     std::os::unix::process::CommandExt::process_group(command, 0);
 }
 
-fn at(path: &Path, error: std::io::Error) -> BenchError {
+fn path_error(path: &Path, error: std::io::Error) -> BenchError {
     BenchError::Failed(format!("{}: {error}", path.display()))
 }
 
-/// Ports that are free at this moment; all are held until all are found, so that none comes twice.
+/// Returns currently free ports. All stay bound until the last is chosen, so they are distinct.
 fn free_ports(count: usize) -> Result<Vec<u16>, BenchError> {
     let listeners: Result<Vec<TcpListener>, _> = (0..count).map(|_| TcpListener::bind(("127.0.0.1", 0))).collect();
     let ports = listeners.and_then(|listeners| listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect());
@@ -430,7 +438,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_port_is_its_own() {
+    fn free_ports_are_distinct() {
         let mut ports = free_ports(2 * NODES).unwrap();
         ports.sort_unstable();
         ports.dedup();
@@ -438,16 +446,16 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_ends_at_once_is_reported_and_leaves_nothing_behind() {
+    fn early_exit_is_reported_and_data_is_removed() {
         let dir = std::env::temp_dir().join(format!("concur-bench-test-{}", std::process::id()));
-        let system = System {
+        let system = SystemUnderTest {
             name: "failing".into(),
-            program: "sh".into(),
-            leading: vec!["-c".into(), "echo this cannot work; exit 7".into()],
-            trailing: Vec::new(),
+            binary: "sh".into(),
+            leading_args: vec!["-c".into(), "echo this cannot work; exit 7".into()],
+            trailing_args: Vec::new(),
         };
-        let outcome = Cluster::start(Start { system: &system, dir: &dir, traced: false, keep: false, apart: &[] });
-        let error = outcome.err().expect("the nodes ended").to_string();
+        let outcome = Cluster::start(ClusterOptions { system: &system, dir: &dir, traced: false, keep: false, node_args: &[] });
+        let error = outcome.err().expect("the nodes exit").to_string();
         assert!(error.contains("exit status: 7"), "{error}");
         assert!(error.contains("this cannot work"), "{error}");
         assert!(!dir.exists());

@@ -1,38 +1,38 @@
-//! Why a measurement ended without a result.
+//! The benchmark's error type and its exit codes.
 
 use crate::Endpoint;
 
-/// Why a measurement has no result.
+/// An error that prevents a measurement from producing a result.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// The request makes no sense or names something that is not there.
+    /// The arguments are invalid or name something that does not exist.
     #[error("{0}")]
     Invalid(String),
     /// A server could not be reached.
-    #[error("{0} cannot be reached: is a server of etcd's API listening there without TLS?")]
+    #[error("cannot connect to {0}: check that an etcd-compatible server listens there without TLS")]
     Unreachable(Endpoint),
-    /// A node that was started for a comparison ended by itself.
-    #[error("node {node} ended by itself ({status}); its last messages:\n{messages}")]
-    NodeEnded {
-        /// Its name.
+    /// A node that the benchmark started exited unexpectedly.
+    #[error("node {node} exited unexpectedly ({status}); last log lines:\n{log_tail}")]
+    NodeExited {
+        /// The node's name.
         node: String,
-        /// How it ended.
+        /// Its exit status.
         status: String,
-        /// The last lines it wrote.
-        messages: String,
+        /// The last lines of its log.
+        log_tail: String,
     },
-    /// The measurement failed on the way.
+    /// The measurement failed while running.
     #[error("{0}")]
     Failed(String),
 }
 
 impl BenchError {
-    /// The program's exit code for it.
+    /// Returns the process exit code for this error.
     pub fn exit_code(&self) -> i32 {
         match self {
             BenchError::Invalid(_) => 3,
             BenchError::Unreachable(_) => 2,
-            BenchError::NodeEnded { .. } | BenchError::Failed(_) => 1,
+            BenchError::NodeExited { .. } | BenchError::Failed(_) => 1,
         }
     }
 }

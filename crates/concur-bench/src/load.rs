@@ -1,12 +1,12 @@
-//! A run: clients that ask, a window in which their answers count.
+//! A load run: clients issue operations, and the responses within a measurement window are recorded.
 //!
-//! Each thread drives its share of the clients on a runtime of its own. In a **closed loop** a client asks, waits, and asks
-//! again: throughput at saturation. In an **open loop** operations are due at even intervals whatever the servers do, and a
-//! latency runs from the moment an operation was *due*, so that a stall shows in every operation that had to wait for it,
-//! not only in those that were under way. The warm-up runs under the same load and counts for nothing; the servers' CPU
-//! time is read at the window's two ends, with the load still on.
+//! Each thread drives its share of the clients on its own runtime. In a **closed loop**, a client sends a request, waits for the response
+//! and repeats, which measures throughput at saturation. In an **open loop**, operations are scheduled at fixed intervals regardless of the
+//! servers' speed, and latency is measured from the *scheduled* time. A stall therefore shows in every operation that it delays, not only
+//! in those in flight. The warm-up runs the same load but is not recorded. Server CPU time is sampled at both ends of the window, while the
+//! load is still running.
 //!
-//! What is not here: ramps, schedules of several phases, clients on several machines.
+//! Ramps, multi-phase schedules and clients on several machines are not supported.
 
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,25 +21,25 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::BenchError;
-use crate::measure::{LoadReport, Recorder};
-use crate::metronome::Metronome;
-use crate::usage::{self, Sample};
-use crate::wire::{Call, Caller, Endpoint, Failure, Link};
-use crate::workload::{Action, Operation, Operations, Shape, Workload};
+use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
+use crate::measurement::{LoadReport, Recorder};
+use crate::precise_timer::PreciseTimer;
+use crate::resource_usage::{self, CpuSample};
+use crate::workload::{Operation, OperationGenerator, OperationKind, Workload, WorkloadSpec};
 
-/// Clients that write the key space before a run that reads.
-const FILLERS: u64 = 64;
-/// What a client waits after a failure, so that a server that refuses is not asked in a tight loop.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(5);
-/// How often the progress line is drawn.
-const PROGRESS_EVERY: Duration = Duration::from_millis(500);
+/// The number of clients that populate the key space before a read workload.
+const FILL_CLIENTS: u64 = 64;
+/// The delay after a failure, which keeps a client from retrying in a tight loop.
+const FAILURE_BACKOFF: Duration = Duration::from_millis(5);
+/// The interval between updates of the progress line.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// When a run ends.
+/// The condition that ends a run.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Until {
-    /// After this time.
+pub(crate) enum StopCondition {
+    /// After this duration.
     Elapsed(Duration),
-    /// After this many operations, answered or failed.
+    /// After this many completed or failed operations.
     Operations(u64),
 }
 
@@ -56,121 +56,121 @@ pub(crate) struct Plan {
     pub(crate) keys: u64,
     pub(crate) key_prefix: String,
     pub(crate) seed: u64,
-    pub(crate) until: Until,
+    pub(crate) until: StopCondition,
     pub(crate) warm_up: Duration,
-    /// Operations due a second in an open loop; none in a closed one.
+    /// Operations per second in an open loop; `None` for a closed loop.
     pub(crate) rate: Option<f64>,
     pub(crate) timeout: Duration,
     pub(crate) server_pids: Vec<u32>,
-    /// Whether to write the key space first.
-    pub(crate) fill: bool,
+    /// Whether to populate the key space first.
+    pub(crate) populate_keys: bool,
     /// Whether to draw a progress line on a terminal.
     pub(crate) progress: bool,
 }
 
 /// Runs the load and measures it.
 pub(crate) fn run(plan: &Plan) -> Result<LoadReport, BenchError> {
-    let shape = shape(plan);
-    if plan.fill {
-        fill(plan)?;
+    let spec = workload_spec(plan);
+    if plan.populate_keys {
+        populate_keys(plan)?;
     }
     let counted = Arc::new(AtomicU64::new(0));
     let (ready, readiness) = mpsc::channel();
-    let crews: Vec<_> = (0..plan.threads)
+    let workers: Vec<_> = (0..plan.threads)
         .map(|thread| {
-            let (begin, beginning) = mpsc::channel();
-            let (plan, shape, ready, counted) = (plan.clone(), shape.clone(), ready.clone(), counted.clone());
-            (begin, thread::spawn(move || crew(&plan, &shape, thread, &ready, &beginning, counted)))
+            let (start_tx, start_rx) = mpsc::channel();
+            let (plan, spec, ready, counted) = (plan.clone(), spec.clone(), ready.clone(), counted.clone());
+            (start_tx, thread::spawn(move || run_worker(&plan, &spec, thread, &ready, &start_rx, counted)))
         })
         .collect();
     drop(ready);
     for _ in 0..plan.threads {
-        readiness.recv().map_err(|_| BenchError::Failed("a thread of the generator ended early".into()))??;
+        readiness.recv().map_err(|_| BenchError::Failed("a load generator thread exited early".into()))??;
     }
     let start = Instant::now();
-    let window = Window { start, opens: start + plan.warm_up, until: plan.until };
-    let (begins, threads): (Vec<_>, Vec<_>) = crews.into_iter().unzip();
-    for begin in begins {
-        // A thread that is gone is found when it is joined.
-        _ = begin.send(window);
+    let window = Window { start, opens_at: start + plan.warm_up, until: plan.until };
+    let (start_senders, threads): (Vec<_>, Vec<_>) = workers.into_iter().unzip();
+    for start_tx in start_senders {
+        // If the thread has exited, joining it reports the failure.
+        _ = start_tx.send(window);
     }
-    let observed = observe(plan, window, &readiness, &counted);
+    let observed = sample_window(plan, window, &readiness, &counted);
     let mut recorder = Recorder::new();
     for thread in threads {
-        recorder.merge(thread.join().map_err(|_| BenchError::Failed("a thread of the generator panicked".into()))?);
+        recorder.merge(thread.join().map_err(|_| BenchError::Failed("a load generator thread panicked".into()))?);
     }
-    Ok(report(plan, observed?, &recorder))
+    Ok(build_report(plan, observed?, &recorder))
 }
 
-/// The time within which answers count.
+/// The measurement window: the period in which responses are recorded.
 #[derive(Debug, Clone, Copy)]
 struct Window {
     start: Instant,
-    opens: Instant,
-    until: Until,
+    opens_at: Instant,
+    until: StopCondition,
 }
 
 impl Window {
-    /// When it closes, if time closes it.
-    fn closes(&self) -> Option<Instant> {
+    /// Returns the closing time of a timed window.
+    fn closes_at(&self) -> Option<Instant> {
         match self.until {
-            Until::Elapsed(duration) => Some(self.opens + duration),
-            Until::Operations(_) => None,
+            StopCondition::Elapsed(duration) => Some(self.opens_at + duration),
+            StopCondition::Operations(_) => None,
         }
     }
 
-    fn contains(&self, moment: Instant, counted: u64) -> bool {
-        moment >= self.opens && !self.is_over(moment, counted)
+    fn contains(&self, instant: Instant, counted: u64) -> bool {
+        instant >= self.opens_at && !self.is_over(instant, counted)
     }
 
-    fn is_over(&self, moment: Instant, counted: u64) -> bool {
+    fn is_over(&self, instant: Instant, counted: u64) -> bool {
         match self.until {
-            Until::Elapsed(duration) => moment >= self.opens + duration,
-            Until::Operations(limit) => counted >= limit,
+            StopCondition::Elapsed(duration) => instant >= self.opens_at + duration,
+            StopCondition::Operations(limit) => counted >= limit,
         }
     }
 }
 
-/// What the main thread saw at the window's two ends.
-struct Observed {
+/// The samples that the main thread takes at both ends of the window.
+struct WindowSamples {
     seconds: f64,
-    wall: (f64, f64),
-    /// None when a server's process ended before the window did.
-    servers: Option<(Sample, Sample)>,
+    wall_clock_range: (f64, f64),
+    /// `None` if a server process exited during the window.
+    servers: Option<(CpuSample, CpuSample)>,
     generator_cpu_seconds: Option<f64>,
 }
 
 /// Waits for the window to open and to close, and reads the CPU counters at both moments.
-fn observe(
+fn sample_window(
     plan: &Plan,
     window: Window,
     ended: &mpsc::Receiver<Result<(), BenchError>>,
     counted: &AtomicU64,
-) -> Result<Observed, BenchError> {
-    let own = [std::process::id()];
-    thread::sleep(window.opens.saturating_duration_since(Instant::now()));
+) -> Result<WindowSamples, BenchError> {
+    let own_pid = [std::process::id()];
+    thread::sleep(window.opens_at.saturating_duration_since(Instant::now()));
     let (opened, opened_wall) = (Instant::now(), wall_clock());
-    let earlier = Sample::of(&plan.server_pids)?;
-    let generator_earlier = Sample::of(&own).ok();
-    let mut progress = Progress { enabled: plan.progress && std::io::stderr().is_terminal(), opened, until: plan.until };
+    let earlier = CpuSample::read(&plan.server_pids)?;
+    let generator_earlier = CpuSample::read(&own_pid).ok();
+    let mut progress = ProgressLine { enabled: plan.progress && std::io::stderr().is_terminal(), opened, until: plan.until };
     loop {
         let now = Instant::now();
-        let wait = window.closes().map_or(PROGRESS_EVERY, |closes| closes.saturating_duration_since(now).min(PROGRESS_EVERY));
-        // Threads say no more unless they fail; when all have finished the channel closes.
+        let wait = window.closes_at().map_or(PROGRESS_INTERVAL, |closes| closes.saturating_duration_since(now).min(PROGRESS_INTERVAL));
+        // From here on, workers send only errors. The channel closes when all of them have finished.
         match ended.recv_timeout(wait) {
-            Ok(said) => said?,
+            Ok(result) => result?,
             Err(RecvTimeoutError::Disconnected) => break,
-            Err(RecvTimeoutError::Timeout) if window.closes().is_some_and(|closes| Instant::now() >= closes) => break,
+            Err(RecvTimeoutError::Timeout) if window.closes_at().is_some_and(|closes| Instant::now() >= closes) => break,
             Err(RecvTimeoutError::Timeout) => progress.draw(counted.load(Ordering::Relaxed)),
         }
     }
     let (closed, closed_wall) = (Instant::now(), wall_clock());
-    let later = Sample::of(&plan.server_pids).ok();
-    let generator_later = Sample::of(&own).ok();
+    let later = CpuSample::read(&plan.server_pids).ok();
+    let generator_later = CpuSample::read(&own_pid).ok();
     progress.clear();
-    Ok(Observed {
+    Ok(WindowSamples {
         seconds: (closed - opened).as_secs_f64(),
-        wall: (opened_wall, closed_wall),
+        wall_clock_range: (opened_wall, closed_wall),
         servers: later.map(|later| (earlier, later)),
         generator_cpu_seconds: generator_earlier.zip(generator_later).map(|(earlier, later)| later.seconds_since(&earlier)),
     })
@@ -180,11 +180,11 @@ fn wall_clock() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
 }
 
-fn report(plan: &Plan, observed: Observed, recorder: &Recorder) -> LoadReport {
+fn build_report(plan: &Plan, observed: WindowSamples, recorder: &Recorder) -> LoadReport {
     let operations = recorder.completed;
     let per_op = |seconds: f64| seconds * 1e6 / operations.max(1) as f64;
     let measured = observed.servers.filter(|_| !plan.server_pids.is_empty());
-    let servers = measured.and_then(|(earlier, later)| usage::between(&plan.server_pids, &earlier, &later, operations).ok());
+    let servers = measured.and_then(|(earlier, later)| resource_usage::usage_between(&plan.server_pids, &earlier, &later, operations).ok());
     LoadReport {
         workload: plan.workload,
         endpoints: plan.endpoints.clone(),
@@ -204,24 +204,24 @@ fn report(plan: &Plan, observed: Observed, recorder: &Recorder) -> LoadReport {
         unsent: recorder.unsent,
         servers,
         generator_cpu_us_per_op: observed.generator_cpu_seconds.map(per_op),
-        window: observed.wall,
+        window: observed.wall_clock_range,
     }
 }
 
-/// One thread: connects its clients, waits for the start, runs them to the end.
-fn crew(
+/// Runs one worker thread: connects its clients, waits for the start signal and runs them to completion.
+fn run_worker(
     plan: &Plan,
-    shape: &Shape,
+    spec: &WorkloadSpec,
     thread: usize,
     ready: &mpsc::Sender<Result<(), BenchError>>,
-    beginning: &mpsc::Receiver<Window>,
+    start_rx: &mpsc::Receiver<Window>,
     counted: Arc<AtomicU64>,
 ) -> Recorder {
     let recorder = Arc::new(Mutex::new(Recorder::new()));
     let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            // The receiver is gone only when the run has been given up.
+            // The receiver is dropped only if the run was aborted.
             drop(ready.send(Err(error)));
             return Recorder::new();
         }
@@ -229,11 +229,11 @@ fn crew(
     let outcome = runtime.block_on(async {
         let clients = connect(plan, (thread..plan.clients).step_by(plan.threads)).await?;
         drop(ready.send(Ok(())));
-        let Ok(window) = beginning.recv() else { return Ok(()) };
-        let post = Post { window, counted, recorder: recorder.clone() };
+        let Ok(window) = start_rx.recv() else { return Ok(()) };
+        let state = SharedRunState { window, counted, recorder: recorder.clone() };
         match plan.rate {
-            None => closed_loop(plan, shape, clients, &post).await,
-            Some(rate) => open_loop(plan, shape, clients, &post, thread, rate).await?,
+            None => run_closed_loop(plan, spec, clients, &state).await,
+            Some(rate) => run_open_loop(plan, spec, clients, &state, thread, rate).await?,
         }
         Ok(())
     });
@@ -245,24 +245,24 @@ fn crew(
     std::mem::replace(&mut *recorder, Recorder::new())
 }
 
-/// A runtime of one thread, the calling one.
+/// Builds a current-thread runtime.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, BenchError> {
     let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    built.map_err(|error| BenchError::Failed(format!("the generator's runtime cannot start: {error}")))
+    built.map_err(|error| BenchError::Failed(format!("cannot start the load generator's runtime: {error}")))
 }
 
 fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
-    recorder.lock().expect("recording does not panic")
+    recorder.lock().expect("the recorder lock is not poisoned")
 }
 
-/// Connects the clients of those numbers: connection `i` goes to endpoint `i`, in turn, and client `c` to connection `c`.
-async fn connect(plan: &Plan, numbers: impl Iterator<Item = usize>) -> Result<Vec<(usize, Caller)>, BenchError> {
-    let links: Vec<Arc<Link>> =
-        (0..plan.connections).map(|at| Link::new(plan.endpoints[at % plan.endpoints.len()].clone(), plan.timeout)).collect();
+/// Connects the given clients. Connections are assigned to endpoints, and clients to connections, round-robin.
+async fn connect(plan: &Plan, numbers: impl Iterator<Item = usize>) -> Result<Vec<(usize, UnaryClient)>, BenchError> {
+    let links: Vec<Arc<SharedConnection>> =
+        (0..plan.connections).map(|at| SharedConnection::new(plan.endpoints[at % plan.endpoints.len()].clone(), plan.timeout)).collect();
     let mut clients = Vec::new();
     for number in numbers {
         let at = number % links.len();
-        let mut caller = Caller::new(links[at].clone(), plan.timeout);
+        let mut caller = UnaryClient::new(links[at].clone(), plan.timeout);
         let endpoint = || plan.endpoints[at % plan.endpoints.len()].clone();
         caller.connect().await.map_err(|_| BenchError::Unreachable(endpoint()))?;
         clients.push((number, caller));
@@ -270,21 +270,29 @@ async fn connect(plan: &Plan, numbers: impl Iterator<Item = usize>) -> Result<Ve
     Ok(clients)
 }
 
-/// Where clients learn whether to go on, and leave what they saw.
+/// State shared by a worker's clients: the stop condition and the recorder.
 #[derive(Clone)]
-struct Post {
+struct SharedRunState {
     window: Window,
     counted: Arc<AtomicU64>,
     recorder: Arc<Mutex<Recorder>>,
 }
 
-impl Post {
-    fn is_over(&self, moment: Instant) -> bool {
-        self.window.is_over(moment, self.counted.load(Ordering::Relaxed))
+impl SharedRunState {
+    fn is_over(&self, instant: Instant) -> bool {
+        self.window.is_over(instant, self.counted.load(Ordering::Relaxed))
     }
 
-    /// Records an outcome. It is counted if it came within the window, its latency if `measured_at` lies in it.
-    fn record(&self, action: Action, outcome: Result<Found, Failure>, begun: Instant, ended: Instant, measured_at: Instant) {
+    /// Records an outcome. It counts towards throughput if it completed within the window, and towards latency if `measured_at` is within
+    /// the window.
+    fn record(
+        &self,
+        action: OperationKind,
+        outcome: Result<KeyLookup, CallError>,
+        started_at: Instant,
+        ended: Instant,
+        measured_at: Instant,
+    ) {
         let counted = self.counted.load(Ordering::Relaxed);
         let (ended_within, measured) = (self.window.contains(ended, counted), self.window.contains(measured_at, counted));
         if !ended_within && !measured {
@@ -293,151 +301,151 @@ impl Post {
         self.counted.fetch_add(u64::from(ended_within), Ordering::Relaxed);
         let mut recorder = lock(&self.recorder);
         match outcome {
-            Ok(found) => {
+            Ok(lookup) => {
                 recorder.completed += u64::from(ended_within);
                 if measured {
-                    recorder.latency(action, ended.saturating_duration_since(begun));
-                    recorder.missing += u64::from(found == Found::Nothing);
+                    recorder.record_latency(action, ended.saturating_duration_since(started_at));
+                    recorder.missing += u64::from(lookup == KeyLookup::Miss);
                 }
             }
-            Err(failure) if measured => recorder.error(failure),
+            Err(failure) if measured => recorder.record_error(failure),
             Err(_) => {}
         }
     }
 }
 
-/// Returns when the window has closed: what is still under way then counts for nothing.
-async fn closed_loop(plan: &Plan, shape: &Shape, clients: Vec<(usize, Caller)>, post: &Post) {
+/// Returns when the window closes. Operations still in flight are not recorded.
+async fn run_closed_loop(plan: &Plan, spec: &WorkloadSpec, clients: Vec<(usize, UnaryClient)>, state: &SharedRunState) {
     let mut tasks = JoinSet::new();
     for (number, mut caller) in clients {
-        let mut operations = Operations::new(shape, plan.seed, number as u64);
-        let post = post.clone();
+        let mut operations = OperationGenerator::new(spec, plan.seed, number as u64);
+        let state = state.clone();
         tasks.spawn(async move {
             loop {
-                let begun = Instant::now();
-                if post.is_over(begun) {
+                let started_at = Instant::now();
+                if state.is_over(started_at) {
                     return;
                 }
                 let operation = operations.next();
-                let outcome = perform(&mut caller, &operation).await;
+                let outcome = execute_operation(&mut caller, &operation).await;
                 let ended = Instant::now();
-                post.record(operation.action, outcome, begun, ended, ended);
+                state.record(operation.action, outcome, started_at, ended, ended);
                 if outcome.is_err() {
-                    tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+                    tokio::time::sleep(FAILURE_BACKOFF).await;
                 }
             }
         });
     }
-    match post.window.closes() {
+    match state.window.closes_at() {
         Some(closes) => tokio::time::sleep_until(closes.into()).await,
         None => drop(tasks.join_next().await),
     }
 }
 
-async fn open_loop(
+async fn run_open_loop(
     plan: &Plan,
-    shape: &Shape,
-    clients: Vec<(usize, Caller)>,
-    post: &Post,
+    spec: &WorkloadSpec,
+    clients: Vec<(usize, UnaryClient)>,
+    state: &SharedRunState,
     thread: usize,
     rate: f64,
 ) -> Result<(), BenchError> {
     let interval = Duration::from_secs_f64(plan.threads as f64 / rate);
-    let start = post.window.start + interval.mul_f64(thread as f64 / plan.threads as f64);
+    let start = state.window.start + interval.mul_f64(thread as f64 / plan.threads as f64);
     let due = Arc::new(Semaphore::new(0));
-    let taken = Arc::new(AtomicU64::new(0));
+    let next_ticket = Arc::new(AtomicU64::new(0));
     let closed = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
     for (number, mut caller) in clients {
-        let mut operations = Operations::new(shape, plan.seed, number as u64);
-        let (post, due, taken, closed) = (post.clone(), due.clone(), taken.clone(), closed.clone());
+        let mut operations = OperationGenerator::new(spec, plan.seed, number as u64);
+        let (state, due, next_ticket, closed) = (state.clone(), due.clone(), next_ticket.clone(), closed.clone());
         tasks.spawn(async move {
             while let Ok(permit) = due.acquire().await {
                 permit.forget();
                 if closed.load(Ordering::Relaxed) {
                     return;
                 }
-                let meant = start + interval.mul_f64(taken.fetch_add(1, Ordering::Relaxed) as f64);
+                let scheduled_at = start + interval.mul_f64(next_ticket.fetch_add(1, Ordering::Relaxed) as f64);
                 let operation = operations.next();
-                let outcome = perform(&mut caller, &operation).await;
-                post.record(operation.action, outcome, meant, Instant::now(), meant);
+                let outcome = execute_operation(&mut caller, &operation).await;
+                state.record(operation.action, outcome, scheduled_at, Instant::now(), scheduled_at);
             }
         });
     }
-    let mut metronome = Metronome::new()?;
+    let mut timer = PreciseTimer::new()?;
     let mut released = 0;
     loop {
         let now = Instant::now();
-        if post.is_over(now) {
+        if state.is_over(now) {
             break;
         }
-        let due_in_all = (now.saturating_duration_since(start).as_secs_f64() / interval.as_secs_f64()) as u64 + u64::from(now >= start);
-        due.add_permits((due_in_all - released) as usize);
-        released = due_in_all;
+        let due_total = (now.saturating_duration_since(start).as_secs_f64() / interval.as_secs_f64()) as u64 + u64::from(now >= start);
+        due.add_permits((due_total - released) as usize);
+        released = due_total;
         let next = start + interval.mul_f64(released as f64);
-        metronome.wait_until(post.window.closes().map_or(next, |closes| closes.min(next))).await?;
+        timer.wait_until(state.window.closes_at().map_or(next, |closes| closes.min(next))).await?;
     }
     closed.store(true, Ordering::Relaxed);
     due.close();
-    count_unsent(post, shape, taken.load(Ordering::Relaxed)..released, |ticket| start + interval.mul_f64(ticket as f64));
+    count_unsent(state, spec, next_ticket.load(Ordering::Relaxed)..released, |ticket| start + interval.mul_f64(ticket as f64));
     while tasks.join_next().await.is_some() {}
     Ok(())
 }
 
-/// Operations that were due but that no client was free to send had waited at least until the window closed.
-fn count_unsent(post: &Post, shape: &Shape, tickets: std::ops::Range<u64>, meant: impl Fn(u64) -> Instant) {
-    let action = if shape.workload.reads() { Action::Get } else { Action::Put };
+/// Records scheduled operations that no client was free to send. Their latency is the time that they had waited when the window closed.
+fn count_unsent(state: &SharedRunState, spec: &WorkloadSpec, tickets: std::ops::Range<u64>, scheduled_at: impl Fn(u64) -> Instant) {
+    let action = if spec.workload.has_reads() { OperationKind::Get } else { OperationKind::Put };
     let now = Instant::now();
-    let mut recorder = lock(&post.recorder);
-    for ticket in tickets.filter(|ticket| meant(*ticket) >= post.window.opens) {
+    let mut recorder = lock(&state.recorder);
+    for ticket in tickets.filter(|ticket| scheduled_at(*ticket) >= state.window.opens_at) {
         recorder.unsent += 1;
-        recorder.latency(action, now.saturating_duration_since(meant(ticket)));
+        recorder.record_latency(action, now.saturating_duration_since(scheduled_at(ticket)));
     }
 }
 
 /// Whether a get found its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
-    Something,
-    Nothing,
+enum KeyLookup {
+    Hit,
+    Miss,
 }
 
-async fn perform(caller: &mut Caller, operation: &Operation) -> Result<Found, Failure> {
+async fn execute_operation(caller: &mut UnaryClient, operation: &Operation) -> Result<KeyLookup, CallError> {
     let (key, value) = (operation.key.clone(), operation.value.clone());
-    if operation.action == Action::Put {
-        let answer: PutResponse = caller.call(Call::Put, &PutRequest { key, value, ..PutRequest::default() }).await?;
-        return answer.header.map(|_| Found::Something).ok_or(Failure::Malformed);
+    if operation.action == OperationKind::Put {
+        let response: PutResponse = caller.call(RpcMethod::Put, &PutRequest { key, value, ..PutRequest::default() }).await?;
+        return response.header.map(|_| KeyLookup::Hit).ok_or(CallError::Malformed);
     }
-    let request = RangeRequest { key, serializable: operation.action == Action::GetSerializable, ..RangeRequest::default() };
-    let answer: RangeResponse = caller.call(Call::Range, &request).await?;
-    Ok(if answer.kvs.is_empty() { Found::Nothing } else { Found::Something })
+    let request = RangeRequest { key, serializable: operation.action == OperationKind::GetSerializable, ..RangeRequest::default() };
+    let response: RangeResponse = caller.call(RpcMethod::Range, &request).await?;
+    Ok(if response.kvs.is_empty() { KeyLookup::Miss } else { KeyLookup::Hit })
 }
 
-fn shape(plan: &Plan) -> Shape {
-    Shape::new(plan.workload, plan.read_ratio, &plan.key_prefix, plan.keys, plan.value_bytes, plan.seed)
+fn workload_spec(plan: &Plan) -> WorkloadSpec {
+    WorkloadSpec::new(plan.workload, plan.read_ratio, &plan.key_prefix, plan.keys, plan.value_bytes, plan.seed)
 }
 
 /// Writes every key once.
-pub(crate) fn fill(plan: &Plan) -> Result<(), BenchError> {
-    let (runtime, shape) = (runtime()?, shape(plan));
-    let shape = &shape;
+pub(crate) fn populate_keys(plan: &Plan) -> Result<(), BenchError> {
+    let (runtime, spec) = (runtime()?, workload_spec(plan));
+    let spec = &spec;
     let outcome = runtime.block_on(async {
-        let fillers = FILLERS.min(plan.keys);
-        let plan = Plan { clients: fillers as usize, connections: plan.endpoints.len(), threads: 1, ..plan.clone() };
+        let fill_clients = FILL_CLIENTS.min(plan.keys);
+        let plan = Plan { clients: fill_clients as usize, connections: plan.endpoints.len(), threads: 1, ..plan.clone() };
         let mut tasks = JoinSet::new();
         for (number, mut caller) in connect(&plan, 0..plan.clients).await? {
-            let mut operations = Operations::new(shape, plan.seed, u64::MAX - 1 - number as u64);
+            let mut operations = OperationGenerator::new(spec, plan.seed, u64::MAX - 1 - number as u64);
             let keys = (number as u64..plan.keys).step_by(plan.clients);
             tasks.spawn(async move {
                 for key in keys {
-                    perform(&mut caller, &operations.filling(key)).await?;
+                    execute_operation(&mut caller, &operations.fill_operation(key)).await?;
                 }
-                Ok::<(), Failure>(())
+                Ok::<(), CallError>(())
             });
         }
         while let Some(joined) = tasks.join_next().await {
-            let written = joined.map_err(|_| BenchError::Failed("a client panicked while the keys were written".into()))?;
-            written.map_err(|failure| BenchError::Failed(format!("the keys to be read could not be written: {failure}")))?;
+            let written = joined.map_err(|_| BenchError::Failed("a client panicked while populating the key space".into()))?;
+            written.map_err(|failure| BenchError::Failed(format!("cannot populate the key space: {failure}")))?;
         }
         Ok(())
     });
@@ -445,21 +453,21 @@ pub(crate) fn fill(plan: &Plan) -> Result<(), BenchError> {
     outcome
 }
 
-/// Writes one key through one endpoint: a server that answers this is ready.
-pub(crate) async fn probe(endpoint: &Endpoint, timeout: Duration) -> Result<(), Failure> {
-    let mut caller = Caller::new(Link::new(endpoint.clone(), timeout), timeout);
-    let operation = Operation { action: Action::Put, key: Bytes::from_static(b"bench-ready"), value: Bytes::new() };
-    perform(&mut caller, &operation).await.map(|_| ())
+/// Writes one key through an endpoint. A server that acknowledges the write is ready.
+pub(crate) async fn check_ready(endpoint: &Endpoint, timeout: Duration) -> Result<(), CallError> {
+    let mut caller = UnaryClient::new(SharedConnection::new(endpoint.clone(), timeout), timeout);
+    let operation = Operation { action: OperationKind::Put, key: Bytes::from_static(b"bench-ready"), value: Bytes::new() };
+    execute_operation(&mut caller, &operation).await.map(|_| ())
 }
 
-/// One line that says how far the run is, drawn over itself.
-struct Progress {
+/// A terminal progress line that is redrawn in place.
+struct ProgressLine {
     enabled: bool,
     opened: Instant,
-    until: Until,
+    until: StopCondition,
 }
 
-impl Progress {
+impl ProgressLine {
     fn draw(&mut self, counted: u64) {
         if !self.enabled {
             return;
@@ -467,11 +475,11 @@ impl Progress {
         let elapsed = self.opened.elapsed().as_secs_f64();
         let rate = counted as f64 / elapsed.max(1e-9);
         let remaining = match self.until {
-            Until::Elapsed(duration) => duration.as_secs_f64() - elapsed,
-            Until::Operations(limit) => limit.saturating_sub(counted) as f64 / rate.max(1e-9),
+            StopCondition::Elapsed(duration) => duration.as_secs_f64() - elapsed,
+            StopCondition::Operations(limit) => limit.saturating_sub(counted) as f64 / rate.max(1e-9),
         };
-        // A progress line that cannot be drawn is no reason to stop measuring.
-        drop(write!(std::io::stderr(), "\r\x1b[2K{counted} operations, {rate:.0}/s, {remaining:.0} s to go"));
+        // A failure to draw progress is no reason to stop measuring.
+        drop(write!(std::io::stderr(), "\r\x1b[2K{counted} operations, {rate:.0}/s, {remaining:.0} s remaining"));
     }
 
     fn clear(&mut self) {
@@ -485,45 +493,45 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn window(until: Until) -> Window {
+    fn window(until: StopCondition) -> Window {
         let start = Instant::now();
-        Window { start, opens: start + Duration::from_secs(1), until }
+        Window { start, opens_at: start + Duration::from_secs(1), until }
     }
 
     #[test]
-    fn a_timed_window_holds_its_opening_and_not_its_end() {
-        let timed = window(Until::Elapsed(Duration::from_secs(2)));
+    fn timed_window_is_half_open() {
+        let timed = window(StopCondition::Elapsed(Duration::from_secs(2)));
         let at = |ms| timed.start + Duration::from_millis(ms);
         assert!(!timed.contains(at(999), 0));
         assert!(timed.contains(at(1_000), 0));
         assert!(timed.contains(at(2_999), u64::MAX));
         assert!(!timed.contains(at(3_000), 0));
-        assert_eq!(timed.closes(), Some(at(3_000)));
+        assert_eq!(timed.closes_at(), Some(at(3_000)));
     }
 
     #[test]
-    fn a_counted_window_closes_with_its_last_answer() {
-        let counted = window(Until::Operations(10));
+    fn counted_window_closes_at_its_operation_limit() {
+        let counted = window(StopCondition::Operations(10));
         let late = counted.start + Duration::from_secs(1_000);
         assert!(counted.contains(late, 9));
         assert!(!counted.contains(late, 10));
-        assert!(!counted.contains(counted.start, 0), "the warm-up counts for nothing");
-        assert_eq!(counted.closes(), None);
+        assert!(!counted.contains(counted.start, 0), "the warm-up is excluded");
+        assert_eq!(counted.closes_at(), None);
     }
 
     #[test]
-    fn an_open_loop_measures_from_the_intended_time_and_counts_by_the_answer() {
-        let window = window(Until::Elapsed(Duration::from_secs(1)));
-        let post = Post { window, counted: Arc::default(), recorder: Arc::new(Mutex::new(Recorder::new())) };
+    fn open_loop_records_latency_by_schedule_and_throughput_by_completion() {
+        let window = window(StopCondition::Elapsed(Duration::from_secs(1)));
+        let state = SharedRunState { window, counted: Arc::default(), recorder: Arc::new(Mutex::new(Recorder::new())) };
         let at = |ms| window.start + Duration::from_millis(ms);
-        post.record(Action::Put, Ok(Found::Something), at(900), at(1_100), at(900));
-        post.record(Action::Put, Ok(Found::Something), at(1_500), at(1_900), at(1_500));
-        post.record(Action::Put, Ok(Found::Something), at(1_900), at(2_300), at(1_900));
-        post.record(Action::Put, Err(Failure::Timeout), at(1_900), at(2_300), at(1_900));
-        post.record(Action::Put, Err(Failure::Timeout), at(100), at(200), at(100));
-        let recorder = lock(&post.recorder);
-        assert_eq!(recorder.completed, 2, "two answers came within the window");
-        assert_eq!(recorder.overall().count, 2, "two operations were due within it");
+        state.record(OperationKind::Put, Ok(KeyLookup::Hit), at(900), at(1_100), at(900));
+        state.record(OperationKind::Put, Ok(KeyLookup::Hit), at(1_500), at(1_900), at(1_500));
+        state.record(OperationKind::Put, Ok(KeyLookup::Hit), at(1_900), at(2_300), at(1_900));
+        state.record(OperationKind::Put, Err(CallError::Timeout), at(1_900), at(2_300), at(1_900));
+        state.record(OperationKind::Put, Err(CallError::Timeout), at(100), at(200), at(100));
+        let recorder = lock(&state.recorder);
+        assert_eq!(recorder.completed, 2, "two operations completed within the window");
+        assert_eq!(recorder.overall().count, 2, "two operations were scheduled within the window");
         assert!((recorder.overall().p50_us - 400e3).abs() < 1e3);
         assert_eq!(recorder.errors().into_values().sum::<u64>(), 1);
     }

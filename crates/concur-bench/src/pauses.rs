@@ -1,9 +1,10 @@
-//! How long a write waits while nothing happens, while a member joins and while one comes back: on an idle machine, then on a busy one.
+//! `concur bench pauses`: write latency in steady state, while a member joins and while one restarts, first on an idle machine and then on
+//! a busy one.
 //!
-//! Each system takes one turn with a fresh cluster of three nodes, filled first. Puts come at an even pace, spread over that store; how
-//! long one waited counts from the moment at which it was due, so that a pause shows in all that came meanwhile. A joining member is added
-//! as a learner and promoted once the cluster allows it; the restarted member is a killed follower that gets no requests. On a busy
-//! machine, other processes compete for a core each.
+//! Each system runs once on a fresh, preloaded three-node cluster. Puts arrive at a fixed rate across the key space. Latency is measured
+//! from the scheduled time, so a pause shows in every put that it delays. A joining member is added as a learner and promoted as soon as
+//! the cluster allows it. The restarted member is a killed follower that receives no client requests. On the busy machine, CPU-bound
+//! processes compete for the cores.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,172 +12,184 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::cluster::{Cluster, NODES, Start, System, Took};
-use crate::compare::{concur, durable_filesystem, etcd, in_own_directory};
-use crate::measure::Latency;
-use crate::pace::{Pace, Paced, Seen};
-use crate::probe::{Probe, settle};
-use crate::text::grouped;
-use crate::workload::{Shape, Workload};
-use crate::{BenchError, Machine, PausesArgs, SystemUsed, bulk, load};
+use crate::cluster::{Cluster, ClusterOptions, EventTiming, NODES, SystemUnderTest};
+use crate::comparison::{baseline_system, concur_system, durable_filesystem, with_scratch_dir};
+use crate::disk_probe::{DiskProbe, wait_for_disk_to_settle};
+use crate::measurement::Latency;
+use crate::number_format::format_thousands;
+use crate::paced_puts::{PaceConfig, PacedPuts, StepStats};
+use crate::workload::{Workload, WorkloadSpec};
+use crate::{BenchError, MachineInfo, PausesArgs, SystemInfo, bulk_load, load};
 
-/// What keys begin with.
-const PREFIX: &str = "pauses/";
-/// How long puts go on after what happened.
-const AFTER: Duration = Duration::from_secs(3);
+const KEY_PREFIX: &str = "pauses/";
+/// How long puts continue after an event.
+const POST_EVENT_DURATION: Duration = Duration::from_secs(3);
 /// The longest steady-state measurement on a busy machine.
 const BUSY_STEADY_MAX: Duration = Duration::from_secs(30);
 
-/// How long writes waited.
+/// The report of `concur bench pauses`.
 #[derive(Debug, Serialize)]
-pub struct Pauses {
-    /// Where it ran.
-    pub machine: Machine,
-    /// Keys that are there.
+pub struct PausesReport {
+    /// The machine on which the benchmark ran.
+    pub machine: MachineInfo,
+    /// The number of keys in the store.
     pub keys: u64,
-    /// Bytes of a value.
+    /// The value size in bytes.
     pub value_bytes: usize,
-    /// Puts a second.
+    /// Puts per second.
     pub rate: f64,
-    /// The first system.
-    pub ours: Paused,
-    /// The system it is compared with.
-    pub theirs: Option<Paused>,
+    /// The system under test.
+    pub ours: SystemPauses,
+    /// The baseline.
+    pub theirs: Option<SystemPauses>,
 }
 
-/// One system's turn.
+/// One system's results.
 #[derive(Debug, Serialize)]
-pub struct Paused {
+pub struct SystemPauses {
     /// The system.
-    pub system: SystemUsed,
-    /// What happened, in order.
-    pub moments: Vec<Moment>,
+    pub system: SystemInfo,
+    /// The measured events, in order.
+    pub moments: Vec<PauseEvent>,
 }
 
-/// What happened, and how writes fared.
+/// A cluster event and the write latency during it.
 #[derive(Debug, Serialize)]
-pub struct Moment {
-    /// What happened.
+pub struct PauseEvent {
+    /// A description of the event.
     pub what: String,
-    /// Other processes that competed for a core each.
+    /// The number of competing CPU-bound processes.
     pub busy: usize,
-    /// How long it took: until a member that joins or comes back acknowledged a put.
+    /// The event's duration: the time until the joining or restarted member acknowledged a put.
     pub took_seconds: f64,
-    /// Whether the member still did not serve then, and the benchmark went on.
+    /// Whether the benchmark timed out waiting for the member to serve.
     pub given_up: bool,
-    /// When the cluster promoted a member that joins.
+    /// The time until a joining member was promoted.
     pub promoted_seconds: Option<f64>,
-    /// How long writes waited.
+    /// The write latency.
     pub latency: Latency,
-    /// The longest sync of one block, by the benchmark itself on the same disk.
+    /// The slowest single-block sync that the benchmark's own probe measured on the same disk.
     pub disk_max_us: f64,
-    /// The longest wait of a write, without the time for which such a sync stalled meanwhile.
+    /// The maximum write latency, excluding the disk stalls that the probe observed.
     pub unstalled_max_us: f64,
-    /// Writes that failed.
+    /// The number of failed writes.
     pub errors: u64,
 }
 
-/// Runs the turns; `say` is told how far it is.
-pub(crate) fn run(args: &PausesArgs, mut say: impl FnMut(&str)) -> Result<Pauses, BenchError> {
-    in_own_directory(args.dir.as_ref(), args.keep, |dir| run_in(args, dir, &mut say))
+/// Benchmarks each system, reporting progress through `log_progress`.
+pub(crate) fn run(args: &PausesArgs, mut log_progress: impl FnMut(&str)) -> Result<PausesReport, BenchError> {
+    with_scratch_dir(args.dir.as_ref(), args.keep, |dir| run_in_dir(args, dir, &mut log_progress))
 }
 
-fn run_in(args: &PausesArgs, dir: &Path, say: &mut impl FnMut(&str)) -> Result<Pauses, BenchError> {
+fn run_in_dir(args: &PausesArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<PausesReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
-    let ours = concur(&args.programs)?;
-    let theirs = if args.alone { None } else { Some(etcd(&args.programs)?) };
-    let mut turn = |system: &System| turn(args, system, &dir.join(&system.name), say);
-    let ours = turn(&ours)?;
-    let theirs = theirs.as_ref().map(turn).transpose()?;
+    let ours = concur_system(&args.programs)?;
+    let theirs = if args.alone { None } else { Some(baseline_system(&args.programs)?) };
+    let mut run = |system: &SystemUnderTest| run_system(args, system, &dir.join(&system.name), log_progress);
+    let ours = run(&ours)?;
+    let theirs = theirs.as_ref().map(run).transpose()?;
     let (keys, value_bytes, rate) = (args.keys, args.value_bytes, args.rate);
-    Ok(Pauses { machine: Machine::here(filesystem), keys, value_bytes, rate, ours, theirs })
+    Ok(PausesReport { machine: MachineInfo::detect(filesystem), keys, value_bytes, rate, ours, theirs })
 }
 
-fn turn(args: &PausesArgs, system: &System, dir: &Path, say: &mut impl FnMut(&str)) -> Result<Paused, BenchError> {
-    let start = Start { system, dir, traced: false, keep: args.keep, apart: &[] };
-    let mut turn = Turn { args, start, cluster: Cluster::start(start)?, busy: 0, moments: Vec::new(), say };
-    bulk::write(&turn.cluster.endpoints(), &Shape::new(Workload::Put, 0.0, PREFIX, args.keys, args.value_bytes, 1), args.keys)?;
-    (turn.say)(&format!("{} · {} keys are there", system.name, grouped(args.keys)));
-    turn.machine_with(0, args.steady)?;
+fn run_system(
+    args: &PausesArgs,
+    system: &SystemUnderTest,
+    dir: &Path,
+    log_progress: &mut impl FnMut(&str),
+) -> Result<SystemPauses, BenchError> {
+    let options = ClusterOptions { system, dir, traced: false, keep: args.keep, node_args: &[] };
+    let mut run = SystemRun { args, options, cluster: Cluster::start(options)?, busy: 0, events: Vec::new(), log_progress };
+    bulk_load::load_keys(
+        &run.cluster.endpoints(),
+        &WorkloadSpec::new(Workload::Put, 0.0, KEY_PREFIX, args.keys, args.value_bytes, 1),
+        args.keys,
+    )?;
+    (run.log_progress)(&format!("{} · {} keys loaded", system.name, format_thousands(args.keys)));
+    run.measure_all_events(0, args.steady)?;
     if args.busy > 0 && !args.steady_only {
-        turn.machine_with(usize::from(args.busy), args.steady.min(BUSY_STEADY_MAX))?;
+        run.measure_all_events(usize::from(args.busy), args.steady.min(BUSY_STEADY_MAX))?;
     }
-    Ok(Paused { system: SystemUsed::of(system), moments: turn.moments })
+    Ok(SystemPauses { system: SystemInfo::of(system), moments: run.events })
 }
 
-struct Turn<'a, S> {
+struct SystemRun<'a, S> {
     args: &'a PausesArgs,
-    start: Start<'a>,
+    options: ClusterOptions<'a>,
     cluster: Cluster,
-    /// Other processes that compete for a core each.
+    /// The number of competing CPU-bound processes.
     busy: usize,
-    moments: Vec<Moment>,
-    say: &'a mut S,
+    events: Vec<PauseEvent>,
+    log_progress: &'a mut S,
 }
 
-impl<S: FnMut(&str)> Turn<'_, S> {
+impl<S: FnMut(&str)> SystemRun<'_, S> {
     /// Measures every event with this many busy processes.
-    fn machine_with(&mut self, busy: usize, steady: Duration) -> Result<(), BenchError> {
+    fn measure_all_events(&mut self, busy: usize, steady: Duration) -> Result<(), BenchError> {
         self.busy = busy;
-        self.cluster.keep_busy(busy)?;
-        self.moment("nothing", None, |_| {
+        self.cluster.set_busy_processes(busy)?;
+        self.measure_event("nothing", None, |_| {
             std::thread::sleep(steady);
             Ok(steady.into())
         })?;
         if self.args.steady_only {
             return Ok(());
         }
-        let start = self.start;
+        let options = self.options;
         for _ in 0..self.args.joins {
-            self.moment("a member joins", None, |cluster| cluster.join(start))?;
-            self.cluster.leave()?;
+            self.measure_event("a member joins", None, |cluster| cluster.join(options))?;
+            self.cluster.remove_last_member()?;
         }
         for _ in 0..self.args.restarts {
             let leader = self.cluster.leader()?;
-            let follower = (0..NODES).rev().find(|place| leader != Some(*place)).expect("one of several leads at most");
-            self.moment("a member comes back", Some(follower), |cluster| cluster.restart(start, follower).map(Took::from))?;
+            let follower = (0..NODES).rev().find(|index| leader != Some(*index)).expect("at most one node is the leader");
+            self.measure_event("a member comes back", Some(follower), |cluster| cluster.restart(options, follower).map(EventTiming::from))?;
         }
         Ok(())
     }
 
-    /// Puts at an even pace through all nodes but one, while something happens and for a while after it.
-    fn moment(
+    /// Sends paced puts to all nodes except `excluded_node`, during an event and for a while after it.
+    fn measure_event(
         &mut self,
         what: &str,
-        absent: Option<usize>,
-        act: impl FnOnce(&mut Cluster) -> Result<Took, BenchError> + Send,
+        excluded_node: Option<usize>,
+        action: impl FnOnce(&mut Cluster) -> Result<EventTiming, BenchError> + Send,
     ) -> Result<(), BenchError> {
-        settle(self.start.dir, self.args.calm).map_err(unprobed)?;
+        wait_for_disk_to_settle(self.options.dir, self.args.calm).map_err(probe_error)?;
         let (args, cluster, runtime) = (self.args, &mut self.cluster, load::runtime()?);
-        let asked = cluster.endpoints().into_iter().enumerate().filter(|(place, _)| Some(*place) != absent);
-        let asked: Vec<_> = asked.map(|(_, endpoint)| endpoint).collect();
-        let pace = Pace { rate: args.rate, value_bytes: args.value_bytes, prefix: PREFIX, keys: args.keys };
-        let probe = &Probe::default();
-        let (acted, paced, probed) = std::thread::scope(|scope| {
-            let ((end, probes), dir) = (oneshot::channel::<()>(), self.start.dir);
-            let probing = scope.spawn(move || probe.run(dir, |_| !end.is_closed()));
+        let endpoints = cluster.endpoints().into_iter().enumerate().filter(|(index, _)| Some(*index) != excluded_node);
+        let endpoints: Vec<_> = endpoints.map(|(_, endpoint)| endpoint).collect();
+        let pace = PaceConfig { rate: args.rate, value_bytes: args.value_bytes, prefix: KEY_PREFIX, keys: args.keys };
+        let probe = &DiskProbe::default();
+        let (action_result, paced, probe_result) = std::thread::scope(|scope| {
+            let ((end, keep_probing), dir) = (oneshot::channel::<()>(), self.options.dir);
+            let probe_thread = scope.spawn(move || probe.run(dir, |_| !end.is_closed()));
             let (done, is_done) = oneshot::channel::<()>();
-            let acting = scope.spawn(|| {
-                let acted = act(cluster);
+            let action_thread = scope.spawn(|| {
+                let action_result = action(cluster);
                 drop(done);
-                acted
+                action_result
             });
             let paced = runtime.block_on(async {
                 let end = async {
                     drop(is_done.await);
-                    tokio::time::sleep(AFTER).await;
+                    tokio::time::sleep(POST_EVENT_DURATION).await;
                 };
-                Paced::run(&asked, &pace, probe, end).await
+                PacedPuts::run(&endpoints, &pace, probe, end).await
             });
-            drop(probes);
-            (acting.join().expect("whatever happens to a cluster does not panic"), paced, probing.join().expect("nor does the probe"))
+            drop(keep_probing);
+            (
+                action_thread.join().expect("the event thread does not panic"),
+                paced,
+                probe_thread.join().expect("the probe thread does not panic"),
+            )
         });
-        let disk_max_us = probed.map_err(unprobed)?.as_secs_f64() * 1e6;
-        let (Took { time: took, promoted, given_up }, Seen { latency, errors, .. }) = (acted?, paced.seen());
+        let disk_max_us = probe_result.map_err(probe_error)?.as_secs_f64() * 1e6;
+        let (EventTiming { elapsed: took, promoted, given_up }, StepStats { latency, errors, .. }) = (action_result?, paced.stats());
         self.cluster.check_alive()?;
-        (self.say)(&format!(
-            "{} · {what}, {} busy processes · {}{:.1} s · a put p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms · disk {:.1} ms · errors {errors}",
-            self.start.system.name,
+        (self.log_progress)(&format!(
+            "{} · {what}, {} busy processes · {}{:.1} s · put p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms · disk {:.1} ms · errors {errors}",
+            self.options.system.name,
             self.busy,
             if given_up { "over " } else { "" },
             took.as_secs_f64(),
@@ -185,7 +198,7 @@ impl<S: FnMut(&str)> Turn<'_, S> {
             latency.max_us / 1e3,
             disk_max_us / 1e3
         ));
-        self.moments.push(Moment {
+        self.events.push(PauseEvent {
             what: what.into(),
             busy: self.busy,
             took_seconds: took.as_secs_f64(),
@@ -200,6 +213,6 @@ impl<S: FnMut(&str)> Turn<'_, S> {
     }
 }
 
-fn unprobed(error: std::io::Error) -> BenchError {
-    BenchError::Failed(format!("the disk cannot be probed: {error}"))
+fn probe_error(error: std::io::Error) -> BenchError {
+    BenchError::Failed(format!("the disk probe failed: {error}"))
 }

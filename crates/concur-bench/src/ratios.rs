@@ -1,38 +1,38 @@
-//! How two systems are compared on a machine whose speed varies.
+//! Paired ratios, for comparing two systems on a machine whose speed varies.
 //!
-//! The systems take turns, A B B A A B B A and so on, so that a drift of the machine hurts both alike; each pair of turns
-//! that stand together gives one ratio; the median of the ratios is what is quoted, with the smallest and the largest.
+//! The systems run in the order A B B A A B B A and so on, so that drift in the machine's speed affects both equally. Each pair of adjacent
+//! runs gives one ratio. Reports quote the median ratio with the minimum and maximum.
 
 use serde::Serialize;
 
-/// The order in which the systems take their turns in a round; both are counted from 0.
-pub(crate) fn order(round: usize, systems: usize) -> impl Iterator<Item = usize> {
-    (0..systems).map(move |at| if round.is_multiple_of(2) { at } else { systems - 1 - at })
+/// Returns the order in which the systems run in a round. Rounds and systems are numbered from 0.
+pub(crate) fn run_order(round: usize, systems: usize) -> impl Iterator<Item = usize> {
+    (0..systems).map(move |index| if round.is_multiple_of(2) { index } else { systems - 1 - index })
 }
 
-/// A measured figure of both systems over all rounds, and its ratio.
+/// One metric of both systems over all rounds, with its ratios.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Paired {
-    /// The median of ours.
+pub struct PairedMetric {
+    /// The median of the system under test.
     pub ours: f64,
-    /// The median of theirs.
+    /// The median of the baseline.
     pub theirs: f64,
-    /// The median of ours over theirs, each ratio from one round.
+    /// The median of the per-round ratios `ours / theirs`.
     pub ratio: f64,
     /// The smallest ratio.
     pub ratio_min: f64,
     /// The largest ratio.
     pub ratio_max: f64,
-    /// The ratios in the order of the rounds.
+    /// The ratios in round order.
     pub ratios: Vec<f64>,
 }
 
-/// Compares the figures of rounds in which both systems have one; none if there is no such round.
-pub(crate) fn paired(rounds: impl IntoIterator<Item = (Option<f64>, Option<f64>)>) -> Option<Paired> {
+/// Pairs the rounds in which both systems have a value. Returns `None` if there is no such round.
+pub(crate) fn pair_metric(rounds: impl IntoIterator<Item = (Option<f64>, Option<f64>)>) -> Option<PairedMetric> {
     let pairs: Vec<(f64, f64)> =
         rounds.into_iter().filter_map(|(ours, theirs)| ours.zip(theirs)).filter(|(_, theirs)| *theirs > 0.0).collect();
     let ratios: Vec<f64> = pairs.iter().map(|(ours, theirs)| ours / theirs).collect();
-    Some(Paired {
+    Some(PairedMetric {
         ours: median(pairs.iter().map(|(ours, _)| *ours))?,
         theirs: median(pairs.iter().map(|(_, theirs)| *theirs))?,
         ratio: median(ratios.iter().copied())?,
@@ -42,7 +42,7 @@ pub(crate) fn paired(rounds: impl IntoIterator<Item = (Option<f64>, Option<f64>)
     })
 }
 
-/// The middle value, or the mean of the two in the middle; `None` if there are no values.
+/// Returns the median, or `None` if there are no values.
 pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
@@ -55,13 +55,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn turns_alternate_so_that_neither_system_always_goes_first() {
-        let turns: Vec<usize> = (0..3).flat_map(|round| order(round, 3)).collect();
-        assert_eq!(turns, [0, 1, 2, 2, 1, 0, 0, 1, 2]);
+    fn run_order_alternates_between_rounds() {
+        let runs: Vec<usize> = (0..3).flat_map(|round| run_order(round, 3)).collect();
+        assert_eq!(runs, [0, 1, 2, 2, 1, 0, 0, 1, 2]);
     }
 
     #[test]
-    fn the_median_is_the_middle_or_the_mean_of_the_two_there() {
+    fn median_handles_odd_even_and_empty_inputs() {
         assert_eq!(median([]), None);
         assert_eq!(median([3.0]), Some(3.0));
         assert_eq!(median([5.0, 1.0, 3.0]), Some(3.0));
@@ -69,17 +69,17 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_quoted_is_the_median_of_ratios_not_the_ratio_of_medians() {
+    fn ratio_is_the_median_of_per_round_ratios() {
         let rounds = [(10.0, 5.0), (100.0, 10.0), (30.0, 20.0)].map(|(ours, theirs)| (Some(ours), Some(theirs)));
-        let paired = paired(rounds).unwrap();
+        let paired = pair_metric(rounds).unwrap();
         assert_eq!((paired.ours, paired.theirs, paired.ratio), (30.0, 10.0, 2.0));
         assert_eq!((paired.ratio_min, paired.ratio_max), (1.5, 10.0));
         assert_eq!(paired.ratios, [2.0, 10.0, 1.5]);
     }
 
     #[test]
-    fn rounds_in_which_one_side_has_no_figure_are_left_out() {
-        assert_eq!(paired([(Some(1.0), None), (None, Some(2.0)), (Some(1.0), Some(0.0))]), None);
-        assert_eq!(paired([(Some(1.0), None), (Some(4.0), Some(2.0))]).unwrap().ratios, [2.0]);
+    fn rounds_with_a_missing_value_are_skipped() {
+        assert_eq!(pair_metric([(Some(1.0), None), (None, Some(2.0)), (Some(1.0), Some(0.0))]), None);
+        assert_eq!(pair_metric([(Some(1.0), None), (Some(4.0), Some(2.0))]).unwrap().ratios, [2.0]);
     }
 }

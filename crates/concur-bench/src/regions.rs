@@ -1,7 +1,7 @@
-//! What each level of read costs in each region: five durable nodes in three regions, with emulated delays between them.
+//! `concur bench regions`: the latency of each read level, on five durable nodes with injected delays that emulate three regions.
 //!
-//! A client in each region asks its nearest node, and all regions work at the same time. It puts a key, reads it a few times at one level, and goes on with
-//! the next; its token goes with every call, as a session's does.
+//! One client per region connects to its nearest node, and all regions run concurrently. Each client puts a key, reads it several times at
+//! one level, and moves on to the next level. Like a session, it sends its read token with every call.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,89 +16,94 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint as Dial};
 use tonic::{Request, Response};
 
-use crate::cluster::{Cluster, Start, System};
-use crate::compare::{concur, durable_filesystem, in_own_directory};
+use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
+use crate::comparison::{concur_system, durable_filesystem, with_scratch_dir};
+use crate::grpc_client::Endpoint;
 use crate::load;
-use crate::measure::Latency;
-use crate::wire::Endpoint;
-use crate::{BenchError, Machine, ProgramArgs, RegionsArgs, SystemUsed};
+use crate::measurement::Latency;
+use crate::{BenchError, BinaryArgs, MachineInfo, RegionsArgs, SystemInfo};
 
-/// The regions, and how many nodes each has. The first has the node that leads, where one does.
+/// The regions and their node counts. The preferred leader is in the first region.
 const REGIONS: [(&str, usize); 3] = [("virginia", 2), ("ireland", 2), ("tokyo", 1)];
-/// The round trips between them, in ms.
-const APART_MS: [[u64; 3]; 3] = [[0, 68, 148], [68, 0, 202], [148, 202, 0]];
-/// The levels of reads.
-pub(crate) const LEVELS: [&str; 6] = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"];
-/// How many reads follow a put.
-const READS_A_PUT: u32 = 10;
-/// How long one call may take.
-const CALL_WITHIN: Duration = Duration::from_secs(10);
+/// The round-trip times between the regions.
+const ROUND_TRIPS_MS: [[u64; 3]; 3] = [[0, 68, 148], [68, 0, 202], [148, 202, 0]];
+pub(crate) const READ_LEVELS: [&str; 6] = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"];
+const READS_PER_PUT: u32 = 10;
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What each level costs in each region.
+/// The report of `concur bench regions`.
 #[derive(Debug, Serialize)]
-pub struct Regions {
-    /// Where it ran.
-    pub machine: Machine,
-    /// What ran.
-    pub system: SystemUsed,
-    /// The regions, with their nodes and what clients waited there.
-    pub regions: Vec<Region>,
+pub struct RegionsReport {
+    /// The machine on which the benchmark ran.
+    pub machine: MachineInfo,
+    /// The benchmarked system.
+    pub system: SystemInfo,
+    /// The results per region.
+    pub regions: Vec<RegionLatencies>,
 }
 
 /// The latencies in one region.
 #[derive(Debug, Serialize)]
-pub struct Region {
-    /// Its name.
+pub struct RegionLatencies {
+    /// The region's name.
     pub name: &'static str,
-    /// How many nodes it has.
+    /// The number of nodes in the region.
     pub nodes: usize,
-    /// The round trips to the regions, in their order, in ms.
+    /// The round-trip times to all regions, in report order.
     pub apart_ms: [u64; 3],
-    /// How long puts took.
+    /// The put latency.
     pub put: Latency,
-    /// How long reads took, by level.
+    /// The read latency by level.
     pub reads: BTreeMap<&'static str, Latency>,
 }
 
-/// Runs the measurement; `say` is told how far it is.
-pub(crate) fn run(args: &RegionsArgs, mut say: impl FnMut(&str)) -> Result<Regions, BenchError> {
-    in_own_directory(args.dir.as_ref(), false, |dir| run_in(args, dir, &mut say))
+/// Runs the benchmark, reporting progress through `log_progress`.
+pub(crate) fn run(args: &RegionsArgs, mut log_progress: impl FnMut(&str)) -> Result<RegionsReport, BenchError> {
+    with_scratch_dir(args.dir.as_ref(), false, |dir| run_in_dir(args, dir, &mut log_progress))
 }
 
-fn run_in(args: &RegionsArgs, dir: &Path, say: &mut impl FnMut(&str)) -> Result<Regions, BenchError> {
+fn run_in_dir(args: &RegionsArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<RegionsReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
     let (program, strategy) = (args.concur.clone(), args.strategy.clone());
-    let mut system: System = concur(&ProgramArgs { etcd: None, concur: program, strategy, concur_args: Vec::new() })?;
-    // A round trip of 202 ms is too long for timers that suit one data centre.
-    system.trailing.extend(["--lead", "n1", "--heartbeat-interval", "300ms", "--election-timeout", "3s"].map(String::from));
-    let homes: Vec<usize> = REGIONS.iter().enumerate().flat_map(|(region, (_, nodes))| vec![region; *nodes]).collect();
-    let apart: Vec<Vec<String>> = homes.iter().map(|home| distances(*home, &homes)).collect();
-    let cluster = Cluster::start(Start { system: &system, dir: &dir.join(&system.name), traced: false, keep: false, apart: &apart })?;
-    say("five nodes in three regions are there");
+    let mut system: SystemUnderTest = concur_system(&BinaryArgs { etcd: None, concur: program, strategy, concur_args: Vec::new() })?;
+    // The default timeouts suit one data centre and are too short for a 202 ms round trip.
+    system.trailing_args.extend(["--lead", "n1", "--heartbeat-interval", "300ms", "--election-timeout", "3s"].map(String::from));
+    let node_regions: Vec<usize> = REGIONS.iter().enumerate().flat_map(|(region, (_, nodes))| vec![region; *nodes]).collect();
+    let node_args: Vec<Vec<String>> = node_regions.iter().map(|node_region| distance_flag(*node_region, &node_regions)).collect();
+    let cluster = Cluster::start(ClusterOptions {
+        system: &system,
+        dir: &dir.join(&system.name),
+        traced: false,
+        keep: false,
+        node_args: &node_args,
+    })?;
+    log_progress("five nodes in three regions are ready");
     let endpoints = cluster.endpoints();
-    let nearest = |region: usize| endpoints[homes.iter().position(|home| *home == region).expect("every region has a node")].clone();
+    let nearest = |region: usize| {
+        endpoints[node_regions.iter().position(|node_region| *node_region == region).expect("every region has a node")].clone()
+    };
     let measured = load::runtime()?.block_on(async {
         let [a, b, c] = [0, 1, 2].map(|region| Session::new(nearest(region), region));
         tokio::try_join!(a?.measure(args.reads), b?.measure(args.reads), c?.measure(args.reads))
     })?;
-    let region = |(place, (put, reads)): (usize, Waited)| {
-        let (name, nodes) = REGIONS[place];
-        let reads = reads.iter().map(|(level, waited)| (*level, Latency::of(waited))).collect();
-        Region { name, nodes, apart_ms: APART_MS[place], put: Latency::of(&put), reads }
+    let region = |(index, (put, reads)): (usize, SessionHistograms)| {
+        let (name, nodes) = REGIONS[index];
+        let reads = reads.iter().map(|(level, latencies)| (*level, Latency::from_histogram(latencies))).collect();
+        RegionLatencies { name, nodes, apart_ms: ROUND_TRIPS_MS[index], put: Latency::from_histogram(&put), reads }
     };
     let regions = [measured.0, measured.1, measured.2].into_iter().enumerate().map(region).collect();
-    Ok(Regions { machine: Machine::here(filesystem), system: SystemUsed::of(&system), regions })
+    Ok(RegionsReport { machine: MachineInfo::detect(filesystem), system: SystemInfo::of(&system), regions })
 }
 
-/// The flag that says how far a node of this region is from the others.
-fn distances(home: usize, homes: &[usize]) -> Vec<String> {
-    let far = homes.iter().enumerate().filter(|(_, other)| **other != home);
-    let far: Vec<String> = far.map(|(node, other)| format!("n{}={}ms", node + 1, APART_MS[home][*other])).collect();
-    vec!["--distance".into(), far.join(",")]
+/// Returns the `--distance` flag for a node in the given region.
+fn distance_flag(node_region: usize, node_regions: &[usize]) -> Vec<String> {
+    let remote = node_regions.iter().enumerate().filter(|(_, other)| **other != node_region);
+    let remote: Vec<String> = remote.map(|(node, other)| format!("n{}={}ms", node + 1, ROUND_TRIPS_MS[node_region][*other])).collect();
+    vec!["--distance".into(), remote.join(",")]
 }
 
-/// How long puts and reads took, the latter by level.
-type Waited = (Histogram<u64>, Vec<(&'static str, Histogram<u64>)>);
+/// The put latencies, and the read latencies by level.
+type SessionHistograms = (Histogram<u64>, Vec<(&'static str, Histogram<u64>)>);
 
 /// A client in a region.
 struct Session {
@@ -109,28 +114,28 @@ struct Session {
 
 impl Session {
     fn new(server: Endpoint, region: usize) -> Result<Self, BenchError> {
-        let dial = Dial::from_shared(format!("http://{server}")).map_err(|error| BenchError::Failed(error.to_string()))?;
-        let channel = dial.tcp_nodelay(true).timeout(CALL_WITHIN).connect_lazy();
+        let endpoint = Dial::from_shared(format!("http://{server}")).map_err(|error| BenchError::Failed(error.to_string()))?;
+        let channel = endpoint.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy();
         Ok(Self { kv: KvClient::new(channel), key: format!("regions/{}", REGIONS[region].0).into(), token: None })
     }
 
-    async fn measure(mut self, reads: u32) -> Result<Waited, BenchError> {
+    async fn measure(mut self, reads: u32) -> Result<SessionHistograms, BenchError> {
         let mut puts = histogram();
-        let mut levels: Vec<_> = LEVELS.into_iter().map(|level| (level, histogram())).collect();
-        for _ in 0..reads.div_ceil(READS_A_PUT) {
-            for (level, waited) in &mut levels {
+        let mut levels: Vec<_> = READ_LEVELS.into_iter().map(|level| (level, histogram())).collect();
+        for _ in 0..reads.div_ceil(READS_PER_PUT) {
+            for (level, latencies) in &mut levels {
                 let value = Bytes::from_static(level.as_bytes());
-                let put = self.call("causal", PutRequest { key: self.key.clone(), value: value.clone(), ..PutRequest::default() });
-                let began = Instant::now();
-                let answer = self.kv.put(put).await;
-                self.answered(answer, began, &mut puts)?;
-                for _ in 0..READS_A_PUT {
-                    let range = self.call(level, RangeRequest { key: self.key.clone(), ..RangeRequest::default() });
-                    let began = Instant::now();
-                    let answer = self.kv.range(range).await;
-                    let found = self.answered(answer, began, waited)?;
+                let put = self.build_request("causal", PutRequest { key: self.key.clone(), value: value.clone(), ..PutRequest::default() });
+                let started_at = Instant::now();
+                let response = self.kv.put(put).await;
+                self.record_response(response, started_at, &mut puts)?;
+                for _ in 0..READS_PER_PUT {
+                    let range = self.build_request(level, RangeRequest { key: self.key.clone(), ..RangeRequest::default() });
+                    let started_at = Instant::now();
+                    let response = self.kv.range(range).await;
+                    let found = self.record_response(response, started_at, latencies)?;
                     if found.kvs.first().is_none_or(|kv| kv.value != value) && *level != "eventual" {
-                        return Err(BenchError::Failed(format!("a {level} read missed a write that its own client had done")));
+                        return Err(BenchError::Failed(format!("a {level} read missed its own client's write")));
                     }
                 }
             }
@@ -138,7 +143,7 @@ impl Session {
         Ok((puts, levels))
     }
 
-    fn call<T>(&self, level: &'static str, message: T) -> Request<T> {
+    fn build_request<T>(&self, level: &'static str, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.metadata_mut().insert("concur-level", MetadataValue::from_static(level));
         if let Some(token) = &self.token {
@@ -147,19 +152,19 @@ impl Session {
         request
     }
 
-    fn answered<T>(
+    fn record_response<T>(
         &mut self,
-        answer: Result<Response<T>, tonic::Status>,
-        began: Instant,
-        waited: &mut Histogram<u64>,
+        response: Result<Response<T>, tonic::Status>,
+        started_at: Instant,
+        latencies: &mut Histogram<u64>,
     ) -> Result<T, BenchError> {
-        let answer = answer.map_err(|status| BenchError::Failed(format!("a call failed: {}", status.message())))?;
-        waited.saturating_record(began.elapsed().as_nanos() as u64);
-        self.token = answer.metadata().get("concur-token").cloned().or(self.token.take());
-        Ok(answer.into_inner())
+        let response = response.map_err(|status| BenchError::Failed(format!("a call failed: {}", status.message())))?;
+        latencies.saturating_record(started_at.elapsed().as_nanos() as u64);
+        self.token = response.metadata().get("concur-token").cloned().or(self.token.take());
+        Ok(response.into_inner())
     }
 }
 
 fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("the bounds are sound")
+    Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("the histogram's bounds are valid")
 }

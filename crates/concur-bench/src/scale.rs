@@ -1,10 +1,14 @@
-//! Many clients, watchers, leases and keys, one after the other on one cluster, and what each costs: time, latency, memory, disk.
+//! `concur bench scale`: the time, latency, memory and disk cost of many clients, watchers, leases and keys.
 //!
-//! Each system takes one turn with a fresh cluster of three nodes. Clients put at once, each over a connection of its own; watchers, a
-//! hundred on a stream, are told of puts that come at an even pace; leases, each with a key, are granted, and later end together while
-//! puts come at that pace; keys are written once each. Latencies of paced puts run from the moment at which each was due.
+//! Each system runs these steps once, in order, on a fresh three-node cluster:
 //!
-//! What is not here: rounds. A run is long and its figures are large; where systems differ by little, repeat it.
+//! 1. Clients put concurrently, each over its own connection.
+//! 2. Watchers, 100 per stream, receive the events of puts sent at a fixed rate.
+//! 3. Leases with one key each are granted, and later expire together while puts continue at that rate.
+//! 4. Many keys are written once each.
+//!
+//! The latency of a paced put is measured from its scheduled time. There are no repeated rounds, because a run is long and its figures are
+//! large. Repeat it if the systems differ only slightly.
 
 mod watchers;
 
@@ -19,131 +23,144 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::cluster::{Cluster, Start, System};
-use crate::compare::{CONNECTIONS_MAX, concur, durable_filesystem, etcd, in_own_directory};
-use crate::load::{self, Plan, Until};
-use crate::measure::{Latency, histogram};
-use crate::pace::{CALL_WITHIN, Pace, Paced, Seen, channels, record};
-use crate::probe::Probe;
-use crate::text::grouped;
-use crate::usage;
+use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
+use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
+use crate::disk_probe::DiskProbe;
+use crate::load::{self, Plan, StopCondition};
+use crate::measurement::{Latency, histogram};
+use crate::number_format::format_thousands;
+use crate::paced_puts::{CALL_TIMEOUT, PaceConfig, PacedPuts, StepStats, open_channels, record_latency};
+use crate::resource_usage;
 use crate::workload::Workload;
-use crate::{BenchError, Endpoint, Machine, ScaleArgs, SystemUsed};
+use crate::{BenchError, Endpoint, MachineInfo, ScaleArgs, SystemInfo};
 
-/// Calls under way at once while leases are granted.
-const GRANTERS: usize = 64;
-/// How long leases may take to end after their time.
-const DRAIN_WITHIN: Duration = Duration::from_secs(900);
+/// The number of concurrent lease grants.
+const GRANT_CONCURRENCY: usize = 64;
+/// How long to wait for all leases to be removed after their TTL.
+const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The keys of leases: from here to there.
-const LEASE_KEYS: (&str, &str) = ("scale/lease/", "scale/lease0");
+/// The prefix of leased keys and its exclusive range end.
+const LEASE_KEY_RANGE: (&str, &str) = ("scale/lease/", "scale/lease0");
 
 /// The results of both systems.
 #[derive(Debug, Serialize)]
-pub struct Scaling {
-    /// Where it ran.
-    pub machine: Machine,
-    /// Bytes of a value.
+pub struct ScaleReport {
+    /// The machine on which the benchmark ran.
+    pub machine: MachineInfo,
+    /// The value size in bytes.
     pub value_bytes: usize,
-    /// Length of each measured window.
+    /// The length of each measurement window.
     pub seconds: f64,
-    /// Paced puts a second.
+    /// Paced puts per second.
     pub rate: f64,
-    /// The first system.
-    pub ours: Scaled,
-    /// The system it is compared with.
-    pub theirs: Scaled,
+    /// The system under test.
+    pub ours: SystemScaling,
+    /// The baseline.
+    pub theirs: SystemScaling,
 }
 
-/// One system's turn.
+/// One system's results.
 #[derive(Debug, Serialize)]
-pub struct Scaled {
+pub struct SystemScaling {
     /// The system.
-    pub system: SystemUsed,
+    pub system: SystemInfo,
     /// Its steps, in order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<ScaleStep>,
 }
 
-/// One step of a turn.
+/// The result of one step.
 #[derive(Debug, Serialize)]
-pub struct Step {
-    /// What the cluster holds after the step.
+pub struct ScaleStep {
+    /// A description of the cluster's contents after the step.
     pub what: String,
-    /// How long the step took.
+    /// The step's duration.
     pub took_seconds: f64,
     /// The operation whose latency was measured.
     pub measured: String,
-    /// That latency.
+    /// The latency of that operation.
     pub latency: Latency,
-    /// Calls that failed, and events that did not come.
+    /// Failed calls and missing events.
     pub errors: u64,
-    /// Resident memory of the node that takes most, in MiB.
+    /// The largest resident memory of any node, in MiB.
     pub resident_mib: f64,
     /// Disk use of the node with the most data, in MiB.
     pub disk_mib: f64,
 }
 
-/// Runs both turns; `say` is told how far it is.
-pub(crate) fn run(args: &ScaleArgs, mut say: impl FnMut(&str)) -> Result<Scaling, BenchError> {
-    in_own_directory(args.dir.as_ref(), args.keep, |dir| run_in(args, dir, &mut say))
+/// Benchmarks both systems, reporting progress through `log_progress`.
+pub(crate) fn run(args: &ScaleArgs, mut log_progress: impl FnMut(&str)) -> Result<ScaleReport, BenchError> {
+    with_scratch_dir(args.dir.as_ref(), args.keep, |dir| run_in_dir(args, dir, &mut log_progress))
 }
 
-fn run_in(args: &ScaleArgs, dir: &Path, say: &mut impl FnMut(&str)) -> Result<Scaling, BenchError> {
+fn run_in_dir(args: &ScaleArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<ScaleReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
-    let (ours, theirs) = (concur(&args.programs)?, etcd(&args.programs)?);
-    let mut turn = |system: &System| turn(args, system, &dir.join(&system.name), say);
+    let (ours, theirs) = (concur_system(&args.programs)?, baseline_system(&args.programs)?);
+    let mut turn = |system: &SystemUnderTest| run_system(args, system, &dir.join(&system.name), log_progress);
     let (ours, theirs) = (turn(&ours)?, turn(&theirs)?);
-    let machine = Machine::here(filesystem);
+    let machine = MachineInfo::detect(filesystem);
     let (value_bytes, seconds, rate) = (args.value_bytes, args.duration.as_secs_f64(), args.rate);
-    Ok(Scaling { machine, value_bytes, seconds, rate, ours, theirs })
+    Ok(ScaleReport { machine, value_bytes, seconds, rate, ours, theirs })
 }
 
-fn turn(args: &ScaleArgs, system: &System, dir: &Path, say: &mut impl FnMut(&str)) -> Result<Scaled, BenchError> {
-    let mut cluster = Cluster::start(Start { system, dir, traced: false, keep: args.keep, apart: &[] })?;
+fn run_system(
+    args: &ScaleArgs,
+    system: &SystemUnderTest,
+    dir: &Path,
+    log_progress: &mut impl FnMut(&str),
+) -> Result<SystemScaling, BenchError> {
+    let mut cluster = Cluster::start(ClusterOptions { system, dir, traced: false, keep: args.keep, node_args: &[] })?;
     let runtime = load::runtime()?;
-    let mut steps: Vec<Step> = Vec::new();
-    let mut done = |cluster: &mut Cluster, what: String, measured: &str, seen: Seen| {
+    let mut steps: Vec<ScaleStep> = Vec::new();
+    let mut record_step = |cluster: &mut Cluster, what: String, measured: &str, stats: StepStats| {
         cluster.check_alive()?;
-        let resident_mib = usage::resident_mib(&cluster.pids())?.into_iter().fold(0.0, f64::max);
+        let resident_mib = resource_usage::resident_mib(&cluster.pids())?.into_iter().fold(0.0, f64::max);
         let disk_mib =
-            (1..=cluster.pids().len()).map(|node| bytes_under(&dir.join(format!("n{node}")))).max().unwrap_or(0) as f64 / 1048576.0;
-        let Seen { took, latency, errors } = seen;
-        say(&format!(
+            (1..=cluster.pids().len()).map(|node| dir_size_bytes(&dir.join(format!("n{node}")))).max().unwrap_or(0) as f64 / 1048576.0;
+        let StepStats { elapsed, latency, errors } = stats;
+        log_progress(&format!(
             "{} · {what} · {:.1} s · {measured} p50 {:.0} µs, p99 {:.0} µs · {resident_mib:.0} MiB · errors {errors}",
             system.name,
-            took.as_secs_f64(),
+            elapsed.as_secs_f64(),
             latency.p50_us,
             latency.p99_us
         ));
-        steps.push(Step { what, took_seconds: took.as_secs_f64(), measured: measured.into(), latency, errors, resident_mib, disk_mib });
+        steps.push(ScaleStep {
+            what,
+            took_seconds: elapsed.as_secs_f64(),
+            measured: measured.into(),
+            latency,
+            errors,
+            resident_mib,
+            disk_mib,
+        });
         Ok::<(), BenchError>(())
     };
 
-    let seen = clients(args, &cluster)?;
-    done(&mut cluster, format!("{} clients putting at once", grouped(args.clients as u64)), "a put", seen)?;
+    let stats = measure_clients(args, &cluster)?;
+    record_step(&mut cluster, format!("{} clients putting at once", format_thousands(args.clients as u64)), "a put", stats)?;
 
-    let channels = runtime.block_on(async { channels(&cluster.endpoints()) })?;
-    let (watchers, seen) = runtime.block_on(watchers::open_and_measure(args, &cluster.endpoints(), &channels))?;
-    done(&mut cluster, format!("{} watchers", grouped(args.watchers as u64)), "put to event", seen)?;
+    let channels = runtime.block_on(async { open_channels(&cluster.endpoints()) })?;
+    let (watchers, stats) = runtime.block_on(watchers::open_and_measure(args, &cluster.endpoints(), &channels))?;
+    record_step(&mut cluster, format!("{} watchers", format_thousands(args.watchers as u64)), "put to event", stats)?;
     runtime.block_on(watchers.close());
 
     let granted_at = Instant::now();
-    let seen = runtime.block_on(grant(args, &channels))?;
-    done(&mut cluster, format!("{} leases with a key each", grouped(args.leases as u64)), "a grant", seen)?;
-    let seen = runtime.block_on(drain(args, &cluster.endpoints(), &channels, granted_at + args.lease_ttl))?;
-    done(&mut cluster, format!("{} leases ending", grouped(args.leases as u64)), "a put meanwhile", seen)?;
+    let stats = runtime.block_on(measure_lease_grants(args, &channels))?;
+    record_step(&mut cluster, format!("{} leases with a key each", format_thousands(args.leases as u64)), "a grant", stats)?;
+    let stats = runtime.block_on(measure_lease_expiry(args, &cluster.endpoints(), &channels, granted_at + args.lease_ttl))?;
+    record_step(&mut cluster, format!("{} leases ending", format_thousands(args.leases as u64)), "a put meanwhile", stats)?;
 
-    let began = Instant::now();
-    load::fill(&plan(args, &cluster, CONNECTIONS_MAX, CONNECTIONS_MAX))?;
-    let took = began.elapsed();
-    let seen = runtime.block_on(async {
-        Paced::run(&cluster.endpoints(), &pace(args), &Probe::default(), tokio::time::sleep(args.duration)).await.seen()
+    let started_at = Instant::now();
+    load::populate_keys(&build_plan(args, &cluster, CONNECTIONS_MAX, CONNECTIONS_MAX))?;
+    let elapsed = started_at.elapsed();
+    let stats = runtime.block_on(async {
+        PacedPuts::run(&cluster.endpoints(), &pace_config(args), &DiskProbe::default(), tokio::time::sleep(args.duration)).await.stats()
     });
-    done(&mut cluster, format!("{} keys", grouped(args.keys)), "a put after", Seen { took, ..seen })?;
-    Ok(Scaled { system: SystemUsed::of(system), steps })
+    record_step(&mut cluster, format!("{} keys", format_thousands(args.keys)), "a put after", StepStats { elapsed, ..stats })?;
+    Ok(SystemScaling { system: SystemInfo::of(system), steps })
 }
 
-fn plan(args: &ScaleArgs, cluster: &Cluster, clients: usize, connections: usize) -> Plan {
+fn build_plan(args: &ScaleArgs, cluster: &Cluster, clients: usize, connections: usize) -> Plan {
     Plan {
         endpoints: cluster.endpoints(),
         clients,
@@ -155,42 +172,42 @@ fn plan(args: &ScaleArgs, cluster: &Cluster, clients: usize, connections: usize)
         keys: args.keys,
         key_prefix: "scale/key/".into(),
         seed: 1,
-        until: Until::Elapsed(args.duration),
+        until: StopCondition::Elapsed(args.duration),
         warm_up: Duration::from_secs(1),
         rate: None,
-        timeout: CALL_WITHIN,
+        timeout: CALL_TIMEOUT,
         server_pids: Vec::new(),
-        fill: false,
+        populate_keys: false,
         progress: false,
     }
 }
 
-fn clients(args: &ScaleArgs, cluster: &Cluster) -> Result<Seen, BenchError> {
-    // Few keys, so that this step hardly grows the store for later ones.
-    let report = load::run(&Plan { keys: 1000, ..plan(args, cluster, args.clients, args.clients) })?;
-    Ok(Seen { took: Duration::from_secs_f64(report.seconds), latency: report.latency, errors: report.errors_total() })
+fn measure_clients(args: &ScaleArgs, cluster: &Cluster) -> Result<StepStats, BenchError> {
+    // Use few keys, so that this step barely grows the store for the later steps.
+    let report = load::run(&Plan { keys: 1000, ..build_plan(args, cluster, args.clients, args.clients) })?;
+    Ok(StepStats { elapsed: Duration::from_secs_f64(report.seconds), latency: report.latency, errors: report.errors_total() })
 }
 
-fn pace(args: &ScaleArgs) -> Pace {
-    Pace { rate: args.rate, value_bytes: args.value_bytes, prefix: "scale/paced/", keys: 1000 }
+fn pace_config(args: &ScaleArgs) -> PaceConfig {
+    PaceConfig { rate: args.rate, value_bytes: args.value_bytes, prefix: "scale/paced/", keys: 1000 }
 }
 
 fn lease_key(number: usize) -> String {
-    format!("{}{number:09}", LEASE_KEYS.0)
+    format!("{}{number:09}", LEASE_KEY_RANGE.0)
 }
 
-/// Grants the leases and gives each a key.
-async fn grant(args: &ScaleArgs, channels: &[Channel]) -> Result<Seen, BenchError> {
-    let (began, ttl) = (Instant::now(), args.lease_ttl.as_secs().max(1) as i64);
+/// Grants the leases and attaches one key to each.
+async fn measure_lease_grants(args: &ScaleArgs, channels: &[Channel]) -> Result<StepStats, BenchError> {
+    let (started_at, ttl) = (Instant::now(), args.lease_ttl.as_secs().max(1) as i64);
     let mut granters = JoinSet::new();
-    for granter in 0..GRANTERS {
+    for granter in 0..GRANT_CONCURRENCY {
         let (channel, leases) = (channels[granter % channels.len()].clone(), args.leases);
         granters.spawn(async move {
-            let (mut taken, mut errors) = (histogram(), 0);
-            for number in (granter..leases).step_by(GRANTERS) {
-                let asked = Instant::now();
+            let (mut latencies, mut errors) = (histogram(), 0);
+            for number in (granter..leases).step_by(GRANT_CONCURRENCY) {
+                let sent_at = Instant::now();
                 let granted = LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl, id: 0 }).await;
-                record(&mut taken, asked.elapsed());
+                record_latency(&mut latencies, sent_at.elapsed());
                 let Ok(granted) = granted else {
                     errors += 1;
                     continue;
@@ -198,47 +215,52 @@ async fn grant(args: &ScaleArgs, channels: &[Channel]) -> Result<Seen, BenchErro
                 let put = PutRequest { key: lease_key(number).into(), lease: granted.into_inner().id, ..PutRequest::default() };
                 errors += u64::from(KvClient::new(channel.clone()).put(put).await.is_err());
             }
-            (taken, errors)
+            (latencies, errors)
         });
     }
-    let (mut taken, mut errors) = (histogram(), 0);
+    let (mut latencies, mut errors) = (histogram(), 0);
     while let Some(granter) = granters.join_next().await {
-        let (of_one, failed) = granter.map_err(|_| BenchError::Failed("a client of the generator panicked".into()))?;
-        taken.add(of_one).expect("all histograms have the same bounds");
+        let (task_latencies, failed) = granter.map_err(|_| BenchError::Failed("a load generator client panicked".into()))?;
+        latencies.add(task_latencies).expect("all histograms have the same bounds");
         errors += failed;
     }
-    Ok(Seen { took: began.elapsed(), latency: Latency::of(&taken), errors })
+    Ok(StepStats { elapsed: started_at.elapsed(), latency: Latency::from_histogram(&latencies), errors })
 }
 
-/// Puts at an even pace from when the first lease is due to end until none of their keys is left.
-async fn drain(args: &ScaleArgs, endpoints: &[Endpoint], channels: &[Channel], due: Instant) -> Result<Seen, BenchError> {
+/// Sends paced puts from the first lease's expiry until all leased keys are deleted.
+async fn measure_lease_expiry(
+    args: &ScaleArgs,
+    endpoints: &[Endpoint],
+    channels: &[Channel],
+    due: Instant,
+) -> Result<StepStats, BenchError> {
     tokio::time::sleep_until(due.into()).await;
-    let (began, channel) = (Instant::now(), channels[0].clone());
-    let gone = async {
-        while began.elapsed() < DRAIN_WITHIN {
-            let (key, range_end) = (LEASE_KEYS.0.into(), LEASE_KEYS.1.into());
+    let (started_at, channel) = (Instant::now(), channels[0].clone());
+    let all_expired = async {
+        while started_at.elapsed() < LEASE_EXPIRY_TIMEOUT {
+            let (key, range_end) = (LEASE_KEY_RANGE.0.into(), LEASE_KEY_RANGE.1.into());
             let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-            let left = KvClient::new(channel.clone()).range(range).await;
-            if left.is_ok_and(|left| left.into_inner().count == 0) {
+            let remaining = KvClient::new(channel.clone()).range(range).await;
+            if remaining.is_ok_and(|remaining| remaining.into_inner().count == 0) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
     };
-    let seen = Paced::run(endpoints, &pace(args), &Probe::default(), gone).await.seen();
-    if began.elapsed() >= DRAIN_WITHIN {
-        return Err(BenchError::Failed(format!("the leases did not end within {} s of their time", DRAIN_WITHIN.as_secs())));
+    let stats = PacedPuts::run(endpoints, &pace_config(args), &DiskProbe::default(), all_expired).await.stats();
+    if started_at.elapsed() >= LEASE_EXPIRY_TIMEOUT {
+        return Err(BenchError::Failed(format!("the leases were not removed within {} s of their expiry", LEASE_EXPIRY_TIMEOUT.as_secs())));
     }
-    Ok(Seen { took: began.elapsed(), ..seen })
+    Ok(StepStats { elapsed: started_at.elapsed(), ..stats })
 }
 
-/// The size of the files under a directory. Files that vanish meanwhile count as 0.
-pub(crate) fn bytes_under(dir: &Path) -> u64 {
+/// Returns the total size of the files under a directory. Files deleted during the scan count as 0.
+pub(crate) fn dir_size_bytes(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
-    let of = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => bytes_under(&entry.path()),
-        Ok(found) => found.len(),
+    let entry_size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => dir_size_bytes(&entry.path()),
+        Ok(metadata) => metadata.len(),
         Err(_) => 0,
     };
-    entries.flatten().map(of).sum()
+    entries.flatten().map(entry_size).sum()
 }

@@ -1,19 +1,18 @@
-//! What the clients ask: which operation, which key, which value.
+//! Workload generation: the operation, key and value of each request.
 //!
-//! Every client draws from its own stream, seeded from the run's seed and the client's number, so that a run asks the same
-//! things whatever the timing. Values are slices of one block of random bytes: nothing is copied before the request is
-//! encoded, and no server gains by compressing them.
+//! Every client has its own random stream, seeded from the run's seed and the client's number, so a run issues the same requests regardless
+//! of timing. Values are slices of one block of random bytes: nothing is copied before encoding, and no server gains from compression.
 //!
-//! What is not here: skewed keys, scans, transactions.
+//! Skewed key distributions, scans and transactions are not supported.
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// How much more random text than one value the block holds, so that values differ.
-const BLOCK_SPARE_BYTES: usize = 64 << 10;
+/// How much larger the random block is than one value, so that values differ.
+const BLOCK_EXTRA_BYTES: usize = 64 << 10;
 
-/// What the clients of a run do.
+/// The kind of load that a run generates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
@@ -21,9 +20,9 @@ pub enum Workload {
     Put,
     /// Linearizable gets of random keys.
     Get,
-    /// Gets that the asked node answers from its own state.
+    /// Serializable gets, which a node serves from its local state.
     GetSerializable,
-    /// Puts and linearizable gets, in the ratio given.
+    /// Puts and linearizable gets, in the configured ratio.
     Mixed,
 }
 
@@ -38,35 +37,35 @@ impl Workload {
         }
     }
 
-    /// Whether it reads, and so wants every key written before it begins.
-    pub fn reads(self) -> bool {
+    /// Returns whether the workload reads, and therefore needs a populated key space.
+    pub fn has_reads(self) -> bool {
         self != Workload::Put
     }
 }
 
-/// One kind of operation.
+/// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Action {
+pub(crate) enum OperationKind {
     Put,
     Get,
     GetSerializable,
 }
 
-impl Action {
+impl OperationKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Action::Put => "put",
-            Action::Get => "get",
-            Action::GetSerializable => "get-serializable",
+            OperationKind::Put => "put",
+            OperationKind::Get => "get",
+            OperationKind::GetSerializable => "get-serializable",
         }
     }
 }
 
-/// What all clients of a run have in common.
+/// The workload parameters shared by all clients of a run.
 #[derive(Debug, Clone)]
-pub(crate) struct Shape {
+pub(crate) struct WorkloadSpec {
     pub(crate) workload: Workload,
-    /// The share of reads in a mixed workload, from 0 to 1.
+    /// The fraction of reads in a mixed workload, from 0 to 1.
     pub(crate) read_ratio: f64,
     pub(crate) key_prefix: String,
     pub(crate) keys: u64,
@@ -75,32 +74,32 @@ pub(crate) struct Shape {
     pub(crate) block: Bytes,
 }
 
-impl Shape {
-    pub(crate) fn new(workload: Workload, read_ratio: f64, key_prefix: &str, keys: u64, value_bytes: usize, seed: u64) -> Shape {
-        assert!(keys > 0, "a key space has a key");
-        let mut random = Random::new(seed, u64::MAX);
-        let mut block = vec![0; value_bytes + BLOCK_SPARE_BYTES];
+impl WorkloadSpec {
+    pub(crate) fn new(workload: Workload, read_ratio: f64, key_prefix: &str, keys: u64, value_bytes: usize, seed: u64) -> WorkloadSpec {
+        assert!(keys > 0, "the key space must not be empty");
+        let mut random = SplitMix64::new(seed, u64::MAX);
+        let mut block = vec![0; value_bytes + BLOCK_EXTRA_BYTES];
         for chunk in block.chunks_mut(8) {
             chunk.copy_from_slice(&random.next().to_le_bytes()[..chunk.len()]);
         }
-        Shape { workload, read_ratio, key_prefix: key_prefix.to_owned(), keys, value_bytes, block: block.into() }
+        WorkloadSpec { workload, read_ratio, key_prefix: key_prefix.to_owned(), keys, value_bytes, block: block.into() }
     }
 
-    /// The key of that number.
+    /// Returns the key with the given index.
     pub(crate) fn key(&self, number: u64) -> Bytes {
         format!("{}{number:08}", self.key_prefix).into()
     }
 
-    fn value(&self, random: &mut Random) -> Bytes {
-        let at = random.below(BLOCK_SPARE_BYTES as u64) as usize;
-        self.block.slice(at..at + self.value_bytes)
+    fn value(&self, random: &mut SplitMix64) -> Bytes {
+        let offset = random.below(BLOCK_EXTRA_BYTES as u64) as usize;
+        self.block.slice(offset..offset + self.value_bytes)
     }
 }
 
-/// One operation, ready to be asked.
+/// An operation that is ready to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Operation {
-    pub(crate) action: Action,
+    pub(crate) action: OperationKind,
     pub(crate) key: Bytes,
     /// Empty unless it is a put.
     pub(crate) value: Bytes,
@@ -108,46 +107,46 @@ pub(crate) struct Operation {
 
 /// One client's stream of operations.
 #[derive(Debug, Clone)]
-pub(crate) struct Operations {
-    shape: Shape,
-    random: Random,
+pub(crate) struct OperationGenerator {
+    spec: WorkloadSpec,
+    random: SplitMix64,
 }
 
-impl Operations {
-    pub(crate) fn new(shape: &Shape, seed: u64, client: u64) -> Operations {
-        Operations { shape: shape.clone(), random: Random::new(seed, client) }
+impl OperationGenerator {
+    pub(crate) fn new(spec: &WorkloadSpec, seed: u64, client: u64) -> OperationGenerator {
+        OperationGenerator { spec: spec.clone(), random: SplitMix64::new(seed, client) }
     }
 
     pub(crate) fn next(&mut self) -> Operation {
-        let action = match self.shape.workload {
-            Workload::Put => Action::Put,
-            Workload::Get => Action::Get,
-            Workload::GetSerializable => Action::GetSerializable,
-            Workload::Mixed if self.random.fraction() < self.shape.read_ratio => Action::Get,
-            Workload::Mixed => Action::Put,
+        let action = match self.spec.workload {
+            Workload::Put => OperationKind::Put,
+            Workload::Get => OperationKind::Get,
+            Workload::GetSerializable => OperationKind::GetSerializable,
+            Workload::Mixed if self.random.fraction() < self.spec.read_ratio => OperationKind::Get,
+            Workload::Mixed => OperationKind::Put,
         };
-        let key = self.shape.key(self.random.below(self.shape.keys));
-        let value = if action == Action::Put { self.shape.value(&mut self.random) } else { Bytes::new() };
+        let key = self.spec.key(self.random.below(self.spec.keys));
+        let value = if action == OperationKind::Put { self.spec.value(&mut self.random) } else { Bytes::new() };
         Operation { action, key, value }
     }
 
-    /// The put that writes the key of that number before a run that reads.
-    pub(crate) fn filling(&mut self, number: u64) -> Operation {
-        Operation { action: Action::Put, key: self.shape.key(number), value: self.shape.value(&mut self.random) }
+    /// Returns the put that populates the key with the given index.
+    pub(crate) fn fill_operation(&mut self, number: u64) -> Operation {
+        Operation { action: OperationKind::Put, key: self.spec.key(number), value: self.spec.value(&mut self.random) }
     }
 }
 
-/// A stream of random numbers (SplitMix64: Steele, Lea and Flood, OOPSLA 2014).
+/// A pseudorandom number generator (SplitMix64: Steele, Lea and Flood, OOPSLA 2014).
 #[derive(Debug, Clone)]
-pub(crate) struct Random {
+pub(crate) struct SplitMix64 {
     state: u64,
 }
 
-impl Random {
-    pub(crate) fn new(seed: u64, stream: u64) -> Random {
-        let mut mixed = Random { state: seed };
+impl SplitMix64 {
+    pub(crate) fn new(seed: u64, stream: u64) -> SplitMix64 {
+        let mut mixed = SplitMix64 { state: seed };
         let state = mixed.next() ^ stream.wrapping_mul(0xd134_2543_de82_ef95);
-        Random { state }
+        SplitMix64 { state }
     }
 
     pub(crate) fn next(&mut self) -> u64 {
@@ -158,12 +157,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below the bound.
+    /// Returns a number in `0..bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number from 0 up to, but not, 1.
+    /// Returns a number in `0.0..1.0`.
     fn fraction(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
@@ -173,23 +172,23 @@ impl Random {
 mod tests {
     use super::*;
 
-    fn take(workload: Workload, read_ratio: f64, seed: u64, client: u64, count: usize) -> Vec<Operation> {
-        let shape = Shape::new(workload, read_ratio, "bench/", 100, 256, seed);
-        let mut operations = Operations::new(&shape, seed, client);
+    fn generate(workload: Workload, read_ratio: f64, seed: u64, client: u64, count: usize) -> Vec<Operation> {
+        let spec = WorkloadSpec::new(workload, read_ratio, "bench/", 100, 256, seed);
+        let mut operations = OperationGenerator::new(&spec, seed, client);
         (0..count).map(|_| operations.next()).collect()
     }
 
     #[test]
-    fn the_same_seed_and_client_ask_the_same_and_others_do_not() {
-        assert_eq!(take(Workload::Put, 0.0, 7, 1, 50), take(Workload::Put, 0.0, 7, 1, 50));
-        assert_ne!(take(Workload::Put, 0.0, 7, 1, 50), take(Workload::Put, 0.0, 7, 2, 50));
-        assert_ne!(take(Workload::Put, 0.0, 7, 1, 50), take(Workload::Put, 0.0, 8, 1, 50));
+    fn operations_are_determined_by_seed_and_client() {
+        assert_eq!(generate(Workload::Put, 0.0, 7, 1, 50), generate(Workload::Put, 0.0, 7, 1, 50));
+        assert_ne!(generate(Workload::Put, 0.0, 7, 1, 50), generate(Workload::Put, 0.0, 7, 2, 50));
+        assert_ne!(generate(Workload::Put, 0.0, 7, 1, 50), generate(Workload::Put, 0.0, 8, 1, 50));
     }
 
     #[test]
     fn random_keys_cover_the_whole_key_space_evenly() {
         let mut seen = std::collections::BTreeMap::<Bytes, u32>::new();
-        for operation in take(Workload::Get, 0.0, 1, 0, 20_000) {
+        for operation in generate(Workload::Get, 0.0, 1, 0, 20_000) {
             *seen.entry(operation.key).or_default() += 1;
         }
         assert_eq!(seen.len(), 100);
@@ -198,10 +197,10 @@ mod tests {
     }
 
     #[test]
-    fn a_mixed_workload_keeps_its_ratio_and_only_puts_carry_a_value() {
-        let operations = take(Workload::Mixed, 0.75, 3, 0, 20_000);
-        let reads = operations.iter().filter(|operation| operation.action == Action::Get).count();
+    fn mixed_workload_follows_read_ratio_and_only_puts_have_values() {
+        let operations = generate(Workload::Mixed, 0.75, 3, 0, 20_000);
+        let reads = operations.iter().filter(|operation| operation.action == OperationKind::Get).count();
         assert!((14_600..15_400).contains(&reads), "{reads}");
-        assert!(operations.iter().all(|operation| operation.value.len() == if operation.action == Action::Put { 256 } else { 0 }));
+        assert!(operations.iter().all(|operation| operation.value.len() == if operation.action == OperationKind::Put { 256 } else { 0 }));
     }
 }

@@ -1,4 +1,4 @@
-//! The generator against a small server whose every answer is known.
+//! Tests of the load generator against a mock server with known responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,32 +13,32 @@ use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use prost::Message;
 
-/// What the server saw.
+/// Counts of the requests and connections that the server received.
 #[derive(Default)]
-struct Seen {
+struct ServerCounters {
     puts: AtomicU64,
     gets: AtomicU64,
     serializable: AtomicU64,
     connections: AtomicU64,
 }
 
-/// What the server does with the put of that number.
+/// How the mock server responds to puts.
 #[derive(Clone, Copy)]
-enum Puts {
-    Answered,
-    /// Every tenth is refused with gRPC's `unavailable`.
-    TenthRefused,
-    /// At every hundredth the connection breaks.
-    HundredthBreaks,
+enum PutBehaviour {
+    AlwaysSucceed,
+    /// Every tenth put is rejected with gRPC `unavailable`.
+    RejectEveryTenth,
+    /// Every hundredth put closes the connection.
+    DisconnectEveryHundredth,
 }
 
-/// Starts a server on a free port; it ends with the test program.
-fn serve(puts: Puts) -> (u16, Arc<Seen>) {
+/// Starts a mock server on a free port. It runs until the test process exits.
+fn start_mock_server(behaviour: PutBehaviour) -> (u16, Arc<ServerCounters>) {
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
     listener.set_nonblocking(true).unwrap();
     let port = listener.local_addr().unwrap().port();
-    let seen = Arc::new(Seen::default());
-    let shared = seen.clone();
+    let counters = Arc::new(ServerCounters::default());
+    let shared = counters.clone();
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -47,32 +47,33 @@ fn serve(puts: Puts) -> (u16, Arc<Seen>) {
                 let (socket, _) = listener.accept().await.unwrap();
                 socket.set_nodelay(true).unwrap();
                 shared.connections.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(connection(socket, shared.clone(), puts));
+                tokio::spawn(serve_connection(socket, shared.clone(), behaviour));
             }
         });
     });
-    (port, seen)
+    (port, counters)
 }
 
-async fn connection(socket: tokio::net::TcpStream, seen: Arc<Seen>, puts: Puts) {
+async fn serve_connection(socket: tokio::net::TcpStream, counters: Arc<ServerCounters>, behaviour: PutBehaviour) {
     let Ok(mut connection) = h2::server::handshake(socket).await else { return };
     while let Some(Ok((request, respond))) = connection.accept().await {
         let is_put = request.uri().path().ends_with("/Put");
-        let number = if is_put { seen.puts.fetch_add(1, Ordering::Relaxed) + 1 } else { seen.gets.fetch_add(1, Ordering::Relaxed) + 1 };
-        match puts {
-            Puts::HundredthBreaks if is_put && number.is_multiple_of(100) => return,
-            Puts::TenthRefused if is_put && number.is_multiple_of(10) => refuse(respond),
-            _ => drop(tokio::spawn(answer(request, respond, seen.clone()))),
+        let number =
+            if is_put { counters.puts.fetch_add(1, Ordering::Relaxed) + 1 } else { counters.gets.fetch_add(1, Ordering::Relaxed) + 1 };
+        match behaviour {
+            PutBehaviour::DisconnectEveryHundredth if is_put && number.is_multiple_of(100) => return,
+            PutBehaviour::RejectEveryTenth if is_put && number.is_multiple_of(10) => reject(respond),
+            _ => drop(tokio::spawn(handle_request(request, respond, counters.clone()))),
         }
     }
 }
 
-fn refuse(mut respond: SendResponse<Bytes>) {
-    let refusal = Response::builder().header("content-type", "application/grpc").header("grpc-status", "14").body(()).unwrap();
-    respond.send_response(refusal, true).unwrap();
+fn reject(mut respond: SendResponse<Bytes>) {
+    let rejection = Response::builder().header("content-type", "application/grpc").header("grpc-status", "14").body(()).unwrap();
+    respond.send_response(rejection, true).unwrap();
 }
 
-async fn answer(request: Request<h2::RecvStream>, mut respond: SendResponse<Bytes>, seen: Arc<Seen>) {
+async fn handle_request(request: Request<h2::RecvStream>, mut respond: SendResponse<Bytes>, counters: Arc<ServerCounters>) {
     let is_put = request.uri().path() == "/etcdserverpb.KV/Put";
     let mut body = request.into_body();
     let mut received = BytesMut::new();
@@ -82,11 +83,11 @@ async fn answer(request: Request<h2::RecvStream>, mut respond: SendResponse<Byte
         received.extend_from_slice(&chunk);
     }
     let message = received.split_off(5).freeze();
-    let answer = if is_put { put(message) } else { range(message, &seen) };
+    let response = if is_put { handle_put(message) } else { handle_range(message, &counters) };
     let mut frame = BytesMut::new();
     frame.put_u8(0);
-    frame.put_u32(answer.len() as u32);
-    frame.extend_from_slice(&answer);
+    frame.put_u32(response.len() as u32);
+    frame.extend_from_slice(&response);
     let head = Response::builder().header("content-type", "application/grpc").body(()).unwrap();
     let Ok(mut stream) = respond.send_response(head, false) else { return };
     let mut trailers = HeaderMap::new();
@@ -95,40 +96,40 @@ async fn answer(request: Request<h2::RecvStream>, mut respond: SendResponse<Byte
     drop(stream.send_trailers(trailers));
 }
 
-fn put(message: Bytes) -> Vec<u8> {
+fn handle_put(message: Bytes) -> Vec<u8> {
     let request = PutRequest::decode(message).unwrap();
     assert!(request.key.starts_with(b"bench/"));
     assert_eq!(request.value.len(), 256);
     PutResponse { header: Some(ResponseHeader::default()), prev_kv: None }.encode_to_vec()
 }
 
-/// Keys with an odd number exist, and are large enough to come in several frames.
-fn range(message: Bytes, seen: &Seen) -> Vec<u8> {
+/// Only odd-numbered keys exist. Their values are large enough to span several frames.
+fn handle_range(message: Bytes, counters: &ServerCounters) -> Vec<u8> {
     let request = RangeRequest::decode(message).unwrap();
-    seen.serializable.fetch_add(u64::from(request.serializable), Ordering::Relaxed);
+    counters.serializable.fetch_add(u64::from(request.serializable), Ordering::Relaxed);
     let odd = request.key.last().is_some_and(|digit| digit % 2 == 1);
     let found = KeyValue { key: request.key, value: vec![7; 40_000].into(), ..KeyValue::default() };
     RangeResponse { kvs: if odd { vec![found] } else { Vec::new() }, ..RangeResponse::default() }.encode_to_vec()
 }
 
 #[derive(Parser)]
-struct Program {
+struct Cli {
     #[command(flatten)]
     bench: BenchArgs,
 }
 
 fn measure(port: u16, flags: &str) -> LoadReport {
     let line = format!("bench --endpoints 127.0.0.1:{port} --warm-up 0s {flags}");
-    concur_bench::measure(&Program::parse_from(line.split_whitespace()).bench.load).unwrap()
+    concur_bench::measure(&Cli::parse_from(line.split_whitespace()).bench.load).unwrap()
 }
 
 #[test]
-fn every_put_asked_for_is_made_and_counted() {
-    let (port, seen) = serve(Puts::Answered);
+fn all_requested_puts_are_sent_and_counted() {
+    let (port, counters) = start_mock_server(PutBehaviour::AlwaysSucceed);
     let report = measure(port, "--clients 8 --operations 500 --threads 2");
-    // Operations under way when the last is counted are made and do not count.
+    // Operations in flight when the limit is reached are sent but not counted.
     assert!((500..=508).contains(&report.operations), "{}", report.operations);
-    assert!(seen.puts.load(Ordering::Relaxed) >= report.operations);
+    assert!(counters.puts.load(Ordering::Relaxed) >= report.operations);
     assert_eq!(report.latency.count, report.operations);
     assert!(report.errors.is_empty(), "{:?}", report.errors);
     assert_eq!(report.connections, 3);
@@ -136,27 +137,27 @@ fn every_put_asked_for_is_made_and_counted() {
 }
 
 #[test]
-fn refusals_are_counted_by_kind_and_never_as_answers() {
-    let (port, _) = serve(Puts::TenthRefused);
+fn rejections_count_as_errors_by_kind() {
+    let (port, _) = start_mock_server(PutBehaviour::RejectEveryTenth);
     let report = measure(port, "--clients 1 --operations 200");
     assert_eq!(report.errors.keys().collect::<Vec<_>>(), ["unavailable"]);
     assert_eq!((report.operations, report.errors_total()), (180, 20));
 }
 
 #[test]
-fn a_broken_connection_is_an_error_once_and_dialled_again() {
-    let (port, seen) = serve(Puts::HundredthBreaks);
+fn broken_connection_counts_one_error_and_is_redialled() {
+    let (port, counters) = start_mock_server(PutBehaviour::DisconnectEveryHundredth);
     let report = measure(port, "--clients 1 --operations 400");
     assert_eq!((report.operations, report.errors_total()), (396, 4), "{:?}", report.errors);
-    assert!(seen.connections.load(Ordering::Relaxed) >= 4);
+    assert!(counters.connections.load(Ordering::Relaxed) >= 4);
 }
 
 #[test]
-fn reads_are_filled_first_and_a_missing_key_is_told_apart() {
-    let (port, seen) = serve(Puts::Answered);
+fn read_workload_populates_keys_and_counts_misses() {
+    let (port, counters) = start_mock_server(PutBehaviour::AlwaysSucceed);
     let report = measure(port, "--clients 4 --operations 300 --keys 10 --workload get-serializable");
-    assert_eq!(seen.puts.load(Ordering::Relaxed), 10);
-    assert_eq!(seen.serializable.load(Ordering::Relaxed), seen.gets.load(Ordering::Relaxed));
+    assert_eq!(counters.puts.load(Ordering::Relaxed), 10);
+    assert_eq!(counters.serializable.load(Ordering::Relaxed), counters.gets.load(Ordering::Relaxed));
     assert!((60..240).contains(&report.missing), "{}", report.missing);
     assert!(report.errors.is_empty(), "{:?}", report.errors);
     let strong = measure(port, "--clients 4 --operations 300 --workload mixed --read-ratio 0.5 --no-fill");
@@ -164,11 +165,11 @@ fn reads_are_filled_first_and_a_missing_key_is_told_apart() {
 }
 
 #[test]
-fn an_open_loop_sends_what_is_due() {
-    let (port, seen) = serve(Puts::Answered);
+fn open_loop_accounts_for_every_scheduled_operation() {
+    let (port, counters) = start_mock_server(PutBehaviour::AlwaysSucceed);
     let report = measure(port, "--clients 64 --rate 2000 --duration 200ms");
-    let made = seen.puts.load(Ordering::Relaxed);
-    // Due at 0, 0.5, … 199.5 ms; never more, and fewer only by what the window's end left unsent.
-    assert!(made <= 401, "{made}");
-    assert_eq!(made + report.unsent, report.latency.count, "every operation due was either made or counted as unsent");
+    let sent = counters.puts.load(Ordering::Relaxed);
+    // Operations are scheduled at 0, 0.5, … 199.5 ms. Some may still be unsent when the window closes.
+    assert!(sent <= 401, "{sent}");
+    assert_eq!(sent + report.unsent, report.latency.count, "every scheduled operation was either sent or counted as unsent");
 }

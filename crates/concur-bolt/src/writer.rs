@@ -1,20 +1,20 @@
-//! Writes a file from sorted entries: pages leave as they fill, the branches above them are written as they fill too.
+//! The bbolt file writer. It builds trees bottom-up from sorted entries, and writes each leaf and branch page as soon as it is full.
 
 use crate::{
-    BRANCH, BUCKET_HEADER, BoltError, ELEMENT, FREE_LIST, IS_BUCKET, KEY_BYTES_MAX, LEAF, MAGIC, META, META_PAGE, PAGE_BYTES, PAGE_HEADER,
-    VALUE_BYTES_MAX, VERSION, fnv,
+    BRANCH_PAGE, BUCKET_FLAG, BUCKET_HEADER_BYTES, BoltError, ELEMENT_BYTES, FREE_LIST_PAGE, KEY_BYTES_MAX, LEAF_PAGE, MAGIC, META_BYTES,
+    META_PAGE, PAGE_BYTES, PAGE_HEADER_BYTES, VALUE_BYTES_MAX, VERSION, fnv1a,
 };
 use std::collections::BTreeMap;
 use std::io::{Sink, Write};
 
-/// Two metas and a free list.
-const PAGES_BEFORE: u64 = 3;
-/// A bucket of at most so many bytes is written into its element.
+/// Two meta pages and a free list page.
+const RESERVED_PAGES: u64 = 3;
+/// A bucket up to this size is stored inline.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
-/// A branch leads to so many pages at least: bbolt counts on it when it rebalances.
+/// The minimum number of children of a branch. bbolt relies on it when it rebalances.
 const CHILDREN_MIN: usize = 2;
 
-/// What the metas say: known only when everything was written once.
+/// The contents of the meta pages, which are known only after a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
     root: u64,
@@ -22,69 +22,69 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// How large the file is.
+    /// The size of the file.
     pub fn bytes(self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 }
 
-/// Writes a file. Begun by [`measure`](Writer::measure) it writes to nowhere and finds the layout, with which
-/// [`new`](Writer::new) begins the real one.
+/// Writes a bbolt file. [`measure`](Writer::measure) starts a dry run that computes the layout, which [`new`](Writer::new) needs to write
+/// the real file.
 #[derive(Debug)]
 pub struct Writer<W: Write> {
     out: W,
-    next: u64,
+    next_page: u64,
     layout: Option<Layout>,
-    /// What the root's leaves will hold, by name.
+    /// The encoded buckets by name, which become the root's leaf elements.
     buckets: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Writer<Sink> {
-    /// Finds out how the file will be.
+    /// Starts a dry run that discards its output and computes the layout.
     pub fn measure() -> Self {
-        Self { out: std::io::sink(), next: PAGES_BEFORE, layout: None, buckets: BTreeMap::new() }
+        Self { out: std::io::sink(), next_page: RESERVED_PAGES, layout: None, buckets: BTreeMap::new() }
     }
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a file whose layout is known. Streams should be buffered; each page is one write.
+    /// Starts a file whose layout is known. Use a buffered stream: each page is one write.
     pub fn new(mut out: W, layout: Layout) -> Result<Self, BoltError> {
-        out.write_all(&meta(0, 1, layout))?;
-        out.write_all(&meta(1, 0, layout))?;
-        let mut free = header(2, FREE_LIST, 0, 0).to_vec();
+        out.write_all(&encode_meta(0, 1, layout))?;
+        out.write_all(&encode_meta(1, 0, layout))?;
+        let mut free = encode_header(2, FREE_LIST_PAGE, 0, 0).to_vec();
         free.resize(PAGE_BYTES, 0);
         out.write_all(&free)?;
-        Ok(Self { out, next: PAGES_BEFORE, layout: Some(layout), buckets: BTreeMap::new() })
+        Ok(Self { out, next_page: RESERVED_PAGES, layout: Some(layout), buckets: BTreeMap::new() })
     }
 
-    /// Begins a bucket. Buckets come in any order, their entries in that of their keys.
+    /// Starts a bucket. Buckets may be written in any order, but their entries must be sorted by key.
     pub fn bucket(&mut self, name: &[u8]) -> BucketWriter<'_, W> {
-        BucketWriter { tree: Tree::default(), last: None, name: name.to_vec(), writer: self }
+        BucketWriter { tree: TreeBuilder::default(), last_key: None, name: name.to_vec(), writer: self }
     }
 
-    /// Writes the root and ends the file. What is behind the stream is neither flushed nor synced.
+    /// Writes the root and finishes the file. The stream is neither flushed nor synced.
     pub fn finish(mut self) -> Result<(Layout, W), BoltError> {
-        let mut tree = Tree::default();
+        let mut tree = TreeBuilder::default();
         for (name, bucket) in std::mem::take(&mut self.buckets) {
-            tree.put(&mut self, IS_BUCKET, &name, &bucket)?;
+            tree.put(&mut self, BUCKET_FLAG, &name, &bucket)?;
         }
         let root = tree.finish(&mut self)?;
-        let layout = Layout { root, pages: self.next };
-        if self.layout.is_some_and(|promised| promised != layout) {
-            return Err(BoltError::Unwritable("what was written is not what was measured"));
+        let layout = Layout { root, pages: self.next_page };
+        if self.layout.is_some_and(|measured| measured != layout) {
+            return Err(BoltError::InvalidInput("the contents differ from the dry run"));
         }
         Ok((layout, self.out))
     }
 
-    /// Writes a page, with the pages that it needs behind it, and returns its number.
-    fn page(&mut self, kind: u16, count: usize, contents: &[&[u8]]) -> Result<u64, BoltError> {
-        let bytes = PAGE_HEADER + contents.iter().map(|part| part.len()).sum::<usize>();
+    /// Writes a page with any overflow pages, and returns its number.
+    fn write_page(&mut self, kind: u16, count: usize, contents: &[&[u8]]) -> Result<u64, BoltError> {
+        let bytes = PAGE_HEADER_BYTES + contents.iter().map(|part| part.len()).sum::<usize>();
         let pages = bytes.div_ceil(PAGE_BYTES);
-        let number = self.next;
-        let count = u16::try_from(count).map_err(|_| BoltError::Unwritable("a page of too many elements"))?;
-        self.next += pages as u64;
+        let number = self.next_page;
+        let count = u16::try_from(count).map_err(|_| BoltError::InvalidInput("a page has too many elements"))?;
+        self.next_page += pages as u64;
         let mut page = Vec::with_capacity(pages * PAGE_BYTES);
-        page.extend_from_slice(&header(number, kind, count, pages as u32 - 1));
+        page.extend_from_slice(&encode_header(number, kind, count, pages as u32 - 1));
         contents.iter().for_each(|part| page.extend_from_slice(part));
         page.resize(pages * PAGE_BYTES, 0);
         self.out.write_all(&page)?;
@@ -97,28 +97,28 @@ impl<W: Write> Writer<W> {
 pub struct BucketWriter<'w, W: Write> {
     writer: &'w mut Writer<W>,
     name: Vec<u8>,
-    tree: Tree,
-    last: Option<Vec<u8>>,
+    tree: TreeBuilder,
+    last_key: Option<Vec<u8>>,
 }
 
 impl<W: Write> BucketWriter<'_, W> {
-    /// Adds an entry, whose key comes behind all before.
+    /// Adds an entry. Its key must be above all previous keys.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
-        if self.last.as_ref().is_some_and(|last| &last[..] >= key) {
-            return Err(BoltError::Unwritable("keys that are not in order"));
+        if self.last_key.as_ref().is_some_and(|last| &last[..] >= key) {
+            return Err(BoltError::InvalidInput("the keys are not in order"));
         }
         self.tree.put(self.writer, 0, key, value)?;
-        let last = self.last.get_or_insert_default();
+        let last = self.last_key.get_or_insert_default();
         last.clear();
         last.extend_from_slice(key);
         Ok(())
     }
 
-    /// Ends the bucket.
+    /// Finishes the bucket.
     pub fn finish(mut self) -> Result<(), BoltError> {
-        let mut bucket = vec![0; BUCKET_HEADER];
-        if self.tree.is_small() {
-            bucket.extend_from_slice(&header(0, LEAF, self.tree.leaf.count() as u16, 0));
+        let mut bucket = vec![0; BUCKET_HEADER_BYTES];
+        if self.tree.fits_inline() {
+            bucket.extend_from_slice(&encode_header(0, LEAF_PAGE, self.tree.leaf.count() as u16, 0));
             self.tree.leaf.contents().iter().for_each(|part| bucket.extend_from_slice(part));
         } else {
             let root = self.tree.finish(self.writer)?;
@@ -126,96 +126,96 @@ impl<W: Write> BucketWriter<'_, W> {
         }
         match self.writer.buckets.insert(std::mem::take(&mut self.name), bucket) {
             None => Ok(()),
-            Some(_) => Err(BoltError::Unwritable("two buckets of one name")),
+            Some(_) => Err(BoltError::InvalidInput("two buckets have the same name")),
         }
     }
 }
 
-/// A tree that is written from its leaves up.
+/// Builds a tree bottom-up.
 #[derive(Debug, Default)]
-struct Tree {
+struct TreeBuilder {
     leaf: Leaf,
     leaves: usize,
-    /// Those nearest to the leaves first.
+    /// The open branch of each level, lowest first.
     branches: Vec<Branch>,
 }
 
-impl Tree {
+impl TreeBuilder {
     fn put<W: Write>(&mut self, writer: &mut Writer<W>, flags: u32, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            return Err(BoltError::Unwritable("a key that is empty or too long"));
+            return Err(BoltError::InvalidInput("a key is empty or too long"));
         }
         if value.len() > VALUE_BYTES_MAX {
-            return Err(BoltError::Unwritable("a value that is too long"));
+            return Err(BoltError::InvalidInput("a value is too long"));
         }
-        if self.leaf.count() > 0 && self.leaf.bytes() + ELEMENT + key.len() + value.len() > PAGE_BYTES {
+        if self.leaf.count() > 0 && self.leaf.bytes() + ELEMENT_BYTES + key.len() + value.len() > PAGE_BYTES {
             self.write_leaf(writer)?;
         }
         self.leaf.put(flags, key, value);
         Ok(())
     }
 
-    /// Whether it is one leaf that fits into its bucket's element.
-    fn is_small(&self) -> bool {
+    /// Whether the tree is a single leaf that can be stored inline.
+    fn fits_inline(&self) -> bool {
         self.leaves == 0 && self.leaf.bytes() <= INLINE_BYTES_MAX
     }
 
     fn write_leaf<W: Write>(&mut self, writer: &mut Writer<W>) -> Result<u64, BoltError> {
         let leaf = std::mem::take(&mut self.leaf);
         let parts = leaf.contents();
-        let number = writer.page(LEAF, leaf.count(), &[&parts[0], &parts[1]])?;
+        let number = writer.write_page(LEAF_PAGE, leaf.count(), &[&parts[0], &parts[1]])?;
         self.leaves += 1;
-        self.add(writer, 0, leaf.first, number)?;
+        self.add_child(writer, 0, leaf.first_key, number)?;
         Ok(number)
     }
 
-    /// Adds a page to the branch above it, and writes what is full there.
-    fn add<W: Write>(&mut self, writer: &mut Writer<W>, level: usize, first: Vec<u8>, page: u64) -> Result<(), BoltError> {
+    /// Adds a page to its parent branch, and writes the branch if it is full.
+    fn add_child<W: Write>(&mut self, writer: &mut Writer<W>, level: usize, first_key: Vec<u8>, page: u64) -> Result<(), BoltError> {
         if level == self.branches.len() {
             self.branches.push(Branch::default());
         }
         let branch = &mut self.branches[level];
-        branch.children.push((first, page));
-        let fitting = branch.fitting();
-        if branch.children.len() < fitting + CHILDREN_MIN {
+        branch.children.push((first_key, page));
+        let per_page = branch.children_per_page();
+        if branch.children.len() < per_page + CHILDREN_MIN {
             return Ok(());
         }
-        self.write_branch(writer, level, fitting).map(drop)
+        self.write_branch(writer, level, per_page).map(drop)
     }
 
     fn write_branch<W: Write>(&mut self, writer: &mut Writer<W>, level: usize, count: usize) -> Result<u64, BoltError> {
         let branch = &mut self.branches[level];
         let rest = branch.children.split_off(count);
         let children = std::mem::replace(&mut branch.children, rest);
-        branch.written += 1;
-        let (mut elements, mut keys) = (Vec::with_capacity(children.len() * ELEMENT), Vec::new());
+        branch.pages_written += 1;
+        let (mut elements, mut keys) = (Vec::with_capacity(children.len() * ELEMENT_BYTES), Vec::new());
         for (i, (key, page)) in children.iter().enumerate() {
-            let at = (children.len() - i) * ELEMENT + keys.len();
-            elements.extend_from_slice(&(at as u32).to_le_bytes());
+            let offset = (children.len() - i) * ELEMENT_BYTES + keys.len();
+            elements.extend_from_slice(&(offset as u32).to_le_bytes());
             elements.extend_from_slice(&(key.len() as u32).to_le_bytes());
             elements.extend_from_slice(&page.to_le_bytes());
             keys.extend_from_slice(key);
         }
-        let number = writer.page(BRANCH, children.len(), &[&elements, &keys])?;
-        let first = children.into_iter().next().map(|(first, _)| first).unwrap_or_default();
-        self.add(writer, level + 1, first, number)?;
+        let number = writer.write_page(BRANCH_PAGE, children.len(), &[&elements, &keys])?;
+        let first_key = children.into_iter().next().map(|(first_key, _)| first_key).unwrap_or_default();
+        self.add_child(writer, level + 1, first_key, number)?;
         Ok(number)
     }
 
-    /// Writes what is left, and returns the root's page.
+    /// Writes the remaining pages, and returns the root's page number.
     fn finish<W: Write>(&mut self, writer: &mut Writer<W>) -> Result<u64, BoltError> {
         if self.leaves == 0 || self.leaf.count() > 0 {
             self.write_leaf(writer)?;
         }
         let mut level = 0;
         loop {
-            let Branch { children, written } = &self.branches[level];
-            if let ([(_, only)], 0) = (&children[..], written) {
+            let Branch { children, pages_written } = &self.branches[level];
+            if let ([(_, only)], 0) = (&children[..], pages_written) {
                 return Ok(*only);
             }
-            // One page, unless that leaves a neighbour with too little.
-            let (count, fitting) = (children.len(), self.branches[level].fitting());
-            if count > fitting && count >= 2 * CHILDREN_MIN {
+            // Split evenly if one page is not enough and both halves get enough children.
+            let (count, per_page) = (children.len(), self.branches[level].children_per_page());
+            if count > per_page && count >= 2 * CHILDREN_MIN {
                 self.write_branch(writer, level, count / 2)?;
             }
             let rest = self.branches[level].children.len();
@@ -227,10 +227,10 @@ impl Tree {
     }
 }
 
-/// A leaf that fills.
+/// A leaf under construction.
 #[derive(Debug, Default)]
 struct Leaf {
-    first: Vec<u8>,
+    first_key: Vec<u8>,
     elements: Vec<(u32, u32, u32)>,
     data: Vec<u8>,
 }
@@ -241,53 +241,53 @@ impl Leaf {
     }
 
     fn bytes(&self) -> usize {
-        PAGE_HEADER + self.elements.len() * ELEMENT + self.data.len()
+        PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len()
     }
 
     fn put(&mut self, flags: u32, key: &[u8], value: &[u8]) {
         if self.elements.is_empty() {
-            self.first = key.to_vec();
+            self.first_key = key.to_vec();
         }
         self.elements.push((flags, key.len() as u32, value.len() as u32));
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
     }
 
-    /// The elements, and the keys and values behind them.
+    /// The encoded elements, and the keys and values that follow them.
     fn contents(&self) -> [Vec<u8>; 2] {
-        let (mut elements, mut before) = (Vec::with_capacity(self.elements.len() * ELEMENT), 0);
+        let (mut elements, mut data_offset) = (Vec::with_capacity(self.elements.len() * ELEMENT_BYTES), 0);
         for (i, &(flags, key, value)) in self.elements.iter().enumerate() {
-            let at = ((self.elements.len() - i) * ELEMENT) as u32 + before;
-            for number in [flags, at, key, value] {
+            let offset = ((self.elements.len() - i) * ELEMENT_BYTES) as u32 + data_offset;
+            for number in [flags, offset, key, value] {
                 elements.extend_from_slice(&number.to_le_bytes());
             }
-            before += key + value;
+            data_offset += key + value;
         }
         [elements, self.data.clone()]
     }
 }
 
-/// A branch that fills. It keeps a few children more than a page holds, so that the last page of a level has enough too.
+/// A branch under construction. It buffers a few more children than fit a page, so that the last page of a level also has enough.
 #[derive(Debug, Default)]
 struct Branch {
     children: Vec<(Vec<u8>, u64)>,
-    written: usize,
+    pages_written: usize,
 }
 
 impl Branch {
-    /// How many of the children one page holds, or should.
-    fn fitting(&self) -> usize {
-        let mut bytes = PAGE_HEADER;
+    /// How many of the children fit into one page, but at least `CHILDREN_MIN`.
+    fn children_per_page(&self) -> usize {
+        let mut bytes = PAGE_HEADER_BYTES;
         let fits = |(key, _): &&(Vec<u8>, u64)| {
-            bytes += ELEMENT + key.len();
+            bytes += ELEMENT_BYTES + key.len();
             bytes <= PAGE_BYTES
         };
         self.children.iter().take_while(fits).count().max(CHILDREN_MIN)
     }
 }
 
-fn header(number: u64, kind: u16, count: u16, overflow: u32) -> [u8; PAGE_HEADER] {
-    let mut header = [0; PAGE_HEADER];
+fn encode_header(number: u64, kind: u16, count: u16, overflow: u32) -> [u8; PAGE_HEADER_BYTES] {
+    let mut header = [0; PAGE_HEADER_BYTES];
     header[..8].copy_from_slice(&number.to_le_bytes());
     header[8..10].copy_from_slice(&kind.to_le_bytes());
     header[10..12].copy_from_slice(&count.to_le_bytes());
@@ -295,17 +295,17 @@ fn header(number: u64, kind: u16, count: u16, overflow: u32) -> [u8; PAGE_HEADER
     header
 }
 
-fn meta(number: u64, transaction: u64, layout: Layout) -> Vec<u8> {
-    let mut page = header(number, META_PAGE, 0, 0).to_vec();
+fn encode_meta(number: u64, transaction: u64, layout: Layout) -> Vec<u8> {
+    let mut page = encode_header(number, META_PAGE, 0, 0).to_vec();
     for word in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
         page.extend_from_slice(&word.to_le_bytes());
     }
     for number in [layout.root, 0, 2, layout.pages, transaction] {
         page.extend_from_slice(&number.to_le_bytes());
     }
-    let sum = fnv(&page[PAGE_HEADER..]);
-    page.extend_from_slice(&sum.to_le_bytes());
-    debug_assert_eq!(page.len(), PAGE_HEADER + META);
+    let checksum = fnv1a(&page[PAGE_HEADER_BYTES..]);
+    page.extend_from_slice(&checksum.to_le_bytes());
+    debug_assert_eq!(page.len(), PAGE_HEADER_BYTES + META_BYTES);
     page.resize(PAGE_BYTES, 0);
     page
 }

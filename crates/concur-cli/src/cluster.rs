@@ -1,8 +1,8 @@
 //! `concur members` and `concur status`: the membership, and the status of each member.
 
+use crate::connection::{ConnectArgs, Connection, block_on, client};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{Output, Table};
-use crate::reach::{Link, Reach, client, wait};
+use crate::output::{OutputArgs, Table};
 use clap::Args;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply, StatusRequest};
@@ -11,28 +11,28 @@ use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// List the members: their roles, how far they lag, and their addresses
+/// List the members with their roles, lag and addresses
 #[derive(Debug, Args)]
 pub(crate) struct Members {
-    /// The namespace [default: default]
+    /// Namespace to list [default: default]
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "default", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-/// A member, from the native API and the etcd API.
+/// One row of `concur members`, merged from the native API and the etcd API.
 #[derive(Debug, Default)]
-struct Listed {
+struct MemberRow {
     id: u64,
     name: String,
     role: String,
     weight: Option<u64>,
     epoch: Option<u64>,
     lag: Option<u64>,
-    heard: Option<bool>,
+    is_connected: Option<bool>,
     region: String,
     peer: String,
     client: String,
@@ -40,60 +40,63 @@ struct Listed {
 
 impl Members {
     pub(crate) fn run(self) -> Outcome {
-        wait(async {
-            let link = self.reach.connect().await?;
-            let said = native(&link).await;
-            let group = said.as_ref().and_then(|said| said.groups.iter().find(|group| group.namespace == self.namespace));
-            let listed = match (group, &said) {
-                (Some(group), _) => natively(group, &link.members().await.unwrap_or_default()),
-                (None, Some(said)) if self.namespace != "default" => {
-                    let what = format!("{} has no namespace `{}`: name a member that has it with --endpoints", said.name, self.namespace);
-                    return Err(Failure::new(Exit::Invalid, what));
+        block_on(async {
+            let connection = self.reach.connect().await?;
+            let status = native_status(&connection).await;
+            let group = status.as_ref().and_then(|status| status.groups.iter().find(|group| group.namespace == self.namespace));
+            let rows = match (group, &status) {
+                (Some(group), _) => native_member_rows(group, &connection.members().await.unwrap_or_default()),
+                (None, Some(status)) if self.namespace != "default" => {
+                    let message = format!(
+                        "{} has no namespace `{}`: use --endpoints to connect to a member that has it",
+                        status.name, self.namespace
+                    );
+                    return Err(Failure::new(Exit::Invalid, message));
                 }
-                (None, _) => link.members().await?.iter().map(Listed::of).collect(),
+                (None, _) => connection.members().await?.iter().map(MemberRow::from_etcd).collect(),
             };
-            self.output.show(&Value::Array(listed.iter().map(Listed::value).collect()), |wide| {
+            self.output.print(&Value::Array(rows.iter().map(MemberRow::to_json).collect()), |wide| {
                 let change = group.map(|group| group.change.as_str()).filter(|change| !change.is_empty());
-                members_text(&listed, wide) + &change.map(|change| format!("\nin progress: {change}\n")).unwrap_or_default()
+                members_text(&rows, wide) + &change.map(|change| format!("\nin progress: {change}\n")).unwrap_or_default()
             })
         })
     }
 }
 
-/// The members of a group. Client addresses that the configuration lacks come from the member list of the etcd API.
-fn natively(group: &GroupStatus, others: &[pb::Member]) -> Vec<Listed> {
-    let listed = |member: &MemberStatus| {
-        let other = others.iter().find(|other| other.id == member.node).map(Listed::of).unwrap_or_default();
-        Listed {
+/// Lists a group's members. Client addresses missing from the configuration are taken from the etcd API's member list.
+fn native_member_rows(group: &GroupStatus, others: &[pb::Member]) -> Vec<MemberRow> {
+    let rows = |member: &MemberStatus| {
+        let other = others.iter().find(|other| other.id == member.node).map(MemberRow::from_etcd).unwrap_or_default();
+        MemberRow {
             id: member.node,
             name: if member.name == member.peer && !other.name.is_empty() { other.name } else { member.name.clone() },
             role: member.role.clone(),
             weight: Some(member.weight),
             epoch: member.heard.then_some(member.epoch),
             lag: member.lag,
-            heard: Some(member.heard),
+            is_connected: Some(member.heard),
             region: member.region.clone(),
             peer: member.peer.clone(),
             client: if other.client.is_empty() { member.client.clone() } else { other.client },
         }
     };
-    group.members.iter().map(listed).collect()
+    group.members.iter().map(rows).collect()
 }
 
-impl Listed {
-    fn of(member: &pb::Member) -> Self {
-        let plain = |urls: &[String]| urls.iter().map(|url| concur_tls::address(url)).collect::<Vec<_>>().join(",");
+impl MemberRow {
+    fn from_etcd(member: &pb::Member) -> Self {
+        let addresses = |urls: &[String]| urls.iter().map(|url| concur_tls::address(url)).collect::<Vec<_>>().join(",");
         Self {
             id: member.id,
             name: member.name.clone(),
             role: role(member).into(),
-            peer: plain(&member.peer_ur_ls),
-            client: plain(&member.client_ur_ls),
+            peer: addresses(&member.peer_ur_ls),
+            client: addresses(&member.client_ur_ls),
             ..Self::default()
         }
     }
 
-    fn value(&self) -> Value {
+    fn to_json(&self) -> Value {
         json!({
             "id": format!("{:x}", self.id),
             "name": self.name,
@@ -101,16 +104,16 @@ impl Listed {
             "weight": self.weight,
             "epoch": self.epoch,
             "lag": self.lag,
-            "heard": self.heard,
+            "heard": self.is_connected,
             "region": self.region,
             "peer": self.peer,
             "client": self.client,
         })
     }
 
-    /// Its lag, or why the lag is not known.
+    /// Formats the lag, or the reason that it is unknown.
     fn lag(&self) -> String {
-        match (self.heard, self.lag) {
+        match (self.is_connected, self.lag) {
             (Some(false), _) => "not heard".into(),
             (_, Some(lag)) => lag.to_string(),
             (_, None) => "-".into(),
@@ -118,15 +121,15 @@ impl Listed {
     }
 }
 
-fn members_text(listed: &[Listed], wide: bool) -> String {
-    let mut headings = vec!["NAME", "ID", "ROLE", "EPOCH", "LAG", "PEER", "CLIENT"];
+fn members_text(rows: &[MemberRow], wide: bool) -> String {
+    let mut headers = vec!["NAME", "ID", "ROLE", "EPOCH", "LAG", "PEER", "CLIENT"];
     if wide {
-        headings.extend(["WEIGHT", "REGION"]);
+        headers.extend(["WEIGHT", "REGION"]);
     }
-    let mut table = Table::new(&headings);
+    let mut table = Table::new(&headers);
     let number = |number: Option<u64>| number.map_or("-".into(), |number| number.to_string());
-    for member in listed {
-        let Listed { name, id, role, peer, client, region, .. } = member;
+    for member in rows {
+        let MemberRow { name, id, role, peer, client, region, .. } = member;
         let mut cells =
             vec![name.clone(), format!("{id:x}"), role.clone(), number(member.epoch), member.lag(), peer.clone(), client.clone()];
         if wide {
@@ -141,72 +144,74 @@ fn role(member: &pb::Member) -> &'static str {
     if member.is_learner { "observer" } else { "voter" }
 }
 
-/// Show the state of each member: role, epoch, lag, disk and alarms
+/// Show the status of each member: role, epoch, lag, disk usage and alarms
 #[derive(Debug, Args)]
 pub(crate) struct Status {
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 /// The status of one member.
-struct Report {
+struct MemberReport {
     member: pb::Member,
     endpoint: String,
-    /// Its answer, or why there is none.
+    /// The etcd API's status response, or the error.
     status: Result<pb::StatusResponse, String>,
-    /// The status of its groups, if it has the native API.
-    native: Option<StatusReply>,
-    /// What is wrong in its namespaces.
+    /// The status of the member's groups, if it serves the native API.
+    native_status: Option<StatusReply>,
+    /// The problems in the member's namespaces.
     namespace_errors: Vec<String>,
 }
 
-/// The longest timeout for the status of one member.
-pub(crate) const MEMBER_TIME_MAX: Duration = Duration::from_secs(2);
+/// The maximum timeout for one member's status request.
+pub(crate) const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Status {
     pub(crate) fn run(self) -> Outcome {
-        wait(async {
+        block_on(async {
             let mut members = self.reach.connect().await?.members().await?;
-            find_addresses(&self.reach, &mut members).await;
-            let (mut asked, ids) = (Vec::new(), members.iter().map(|member| member.id).collect::<Vec<_>>());
+            fill_missing_addresses(&self.reach, &mut members).await;
+            let (mut tasks, ids) = (Vec::new(), members.iter().map(|member| member.id).collect::<Vec<_>>());
             for member in members {
-                asked.push(tokio::spawn(report(self.reach.clone(), member, ids.clone())));
+                tasks.push(tokio::spawn(fetch_report(self.reach.clone(), member, ids.clone())));
             }
             let mut reports = Vec::new();
-            for report in asked {
+            for report in tasks {
                 reports.push(report.await.map_err(|error| Failure::new(Exit::Failure, error.to_string()))?);
             }
-            self.output.show(&Value::Array(reports.iter().map(|report| report.value(&reports)).collect()), |wide| text(&reports, wide))?;
-            verdict(&reports)
+            self.output.print(&Value::Array(reports.iter().map(|report| report.to_json(&reports)).collect()), |wide| {
+                status_text(&reports, wide)
+            })?;
+            health_outcome(&reports)
         })
     }
 }
 
-/// Finds the address of members that the others have not heard from: it may be one of `--endpoints`.
-async fn find_addresses(reach: &Reach, members: &mut [pb::Member]) {
-    let known = |members: &[pb::Member], endpoint: &str| {
+/// Fills in the client addresses of members that have not contacted the others, by probing `--endpoints`.
+async fn fill_missing_addresses(connect_args: &ConnectArgs, members: &mut [pb::Member]) {
+    let is_listed = |members: &[pb::Member], endpoint: &str| {
         members.iter().flat_map(|member| &member.client_ur_ls).any(|url| concur_tls::address(url) == endpoint)
     };
-    for endpoint in reach.endpoints() {
-        if members.iter().all(|member| !member.client_ur_ls.is_empty()) || known(members, &endpoint) {
+    for endpoint in connect_args.endpoints() {
+        if members.iter().all(|member| !member.client_ur_ls.is_empty()) || is_listed(members, &endpoint) {
             continue;
         }
-        let Ok(link) = reach.connect_to(&endpoint).await else { continue };
-        let id = status(&link).await.ok().and_then(|status| status.header).map(|header| header.member_id);
+        let Ok(connection) = connect_args.connect_to(&endpoint).await else { continue };
+        let id = status(&connection).await.ok().and_then(|status| status.header).map(|header| header.member_id);
         if let Some(member) = members.iter_mut().find(|member| Some(member.id) == id) {
             member.client_ur_ls = vec![endpoint];
         }
     }
 }
 
-async fn report(mut reach: Reach, member: pb::Member, ids: Vec<u64>) -> Report {
-    reach.timeout = reach.timeout.min(MEMBER_TIME_MAX);
+async fn fetch_report(mut connect_args: ConnectArgs, member: pb::Member, ids: Vec<u64>) -> MemberReport {
+    connect_args.timeout = connect_args.timeout.min(MEMBER_STATUS_TIMEOUT);
     let endpoint = member.client_ur_ls.first().map(|url| concur_tls::address(url)).unwrap_or_default();
-    let (status, native) = match reach.connect_to(&endpoint).await {
-        _ if endpoint.is_empty() => (Err("its client address is not known yet: name it with --endpoints".into()), None),
-        Ok(link) => (status(&link).await, native(&link).await),
+    let (status, native) = match connect_args.connect_to(&endpoint).await {
+        _ if endpoint.is_empty() => (Err("its client address is not known yet: pass it in --endpoints".into()), None),
+        Ok(connection) => (status(&connection).await, native_status(&connection).await),
         Err(failure) => (Err(failure.into_message()), None),
     };
     let mut namespace_errors: Vec<_> =
@@ -214,37 +219,37 @@ async fn report(mut reach: Reach, member: pb::Member, ids: Vec<u64>) -> Report {
     // The etcd API has reported these already.
     let reported = status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
     reported.for_each(|(_, alarm)| namespace_errors.retain(|error| *error != format!("{alarm} in namespace default")));
-    Report { member, endpoint, status, native, namespace_errors }
+    MemberReport { member, endpoint, status, native_status: native, namespace_errors }
 }
 
-/// The alarms of a namespace, and its unreachable voters that have no line of their own.
-fn namespace_errors(group: &GroupStatus, listed: &[u64]) -> Vec<String> {
+/// Returns a namespace's alarms, and its unreachable voters that have no row of their own.
+fn namespace_errors(group: &GroupStatus, rows: &[u64]) -> Vec<String> {
     let namespace = &group.namespace;
-    let is_lost = |member: &&MemberStatus| member.role == "voter" && !member.heard && !listed.contains(&member.node);
-    let lost = group.members.iter().filter(|member| group.role == "voter" && is_lost(member));
-    let lost = lost.map(|member| format!("voter {} of namespace {namespace} is unreachable", member.name));
-    group.alarms.iter().map(|alarm| format!("{alarm} in namespace {namespace}")).chain(lost).collect()
+    let is_unreachable = |member: &&MemberStatus| member.role == "voter" && !member.heard && !rows.contains(&member.node);
+    let unreachable = group.members.iter().filter(|member| group.role == "voter" && is_unreachable(member));
+    let unreachable = unreachable.map(|member| format!("voter {} of namespace {namespace} is unreachable", member.name));
+    group.alarms.iter().map(|alarm| format!("{alarm} in namespace {namespace}")).chain(unreachable).collect()
 }
 
-async fn status(link: &Link) -> Result<pb::StatusResponse, String> {
-    let mut client = client!(MaintenanceClient, link);
-    let answer = tokio::time::timeout(link.timeout, client.status(pb::StatusRequest {})).await;
-    Ok(answer.map_err(|_| "no answer within --timeout")?.map_err(|status| status.message().to_owned())?.into_inner())
+async fn status(connection: &Connection) -> Result<pb::StatusResponse, String> {
+    let mut client = client!(MaintenanceClient, connection);
+    let response = tokio::time::timeout(connection.timeout, client.status(pb::StatusRequest {})).await;
+    Ok(response.map_err(|_| "no response within --timeout")?.map_err(|status| status.message().to_owned())?.into_inner())
 }
 
-pub(crate) async fn native(link: &Link) -> Option<StatusReply> {
-    let mut client = client!(ConcurClient, link);
-    let answer = tokio::time::timeout(link.timeout, client.status(StatusRequest {})).await;
-    Some(answer.ok()?.ok()?.into_inner())
+pub(crate) async fn native_status(connection: &Connection) -> Option<StatusReply> {
+    let mut client = client!(ConcurClient, connection);
+    let response = tokio::time::timeout(connection.timeout, client.status(StatusRequest {})).await;
+    Some(response.ok()?.ok()?.into_inner())
 }
 
-/// The exit code for these reports.
-fn verdict(reports: &[Report]) -> Outcome {
-    let up = reports.iter().filter_map(|report| report.status.as_ref().ok());
-    if up.clone().next().is_none() {
-        return Err(Failure::new(Exit::Unreachable, "no member answers: check that the nodes run"));
+/// Derives the exit code from the reports.
+fn health_outcome(reports: &[MemberReport]) -> Outcome {
+    let reachable = reports.iter().filter_map(|report| report.status.as_ref().ok());
+    if reachable.clone().next().is_none() {
+        return Err(Failure::new(Exit::Unreachable, "no member responded: check that the nodes are running"));
     }
-    if up.clone().all(|status| status.leader == 0) {
+    if reachable.clone().all(|status| status.leader == 0) {
         return Err(Failure::new(Exit::NoQuorum, "there is no quorum: no member knows a leader"));
     }
     if reports.iter().any(|report| !report.errors().is_empty()) {
@@ -253,7 +258,7 @@ fn verdict(reports: &[Report]) -> Outcome {
     Ok(())
 }
 
-impl Report {
+impl MemberReport {
     fn errors(&self) -> Vec<String> {
         match &self.status {
             Ok(status) => status.errors.iter().chain(&self.namespace_errors).map(|error| error.trim().to_owned()).collect(),
@@ -263,58 +268,58 @@ impl Report {
 
     /// The status of the group that the etcd API serves.
     fn group(&self) -> Option<&GroupStatus> {
-        let groups = &self.native.as_ref()?.groups;
+        let groups = &self.native_status.as_ref()?.groups;
         groups.iter().find(|group| group.namespace == "default").or(groups.first())
     }
 
-    /// Its epoch; 0 for servers without epochs.
+    /// The member's epoch; 0 for servers without epochs.
     fn epoch(&self) -> u64 {
         self.group().map_or(0, |group| group.epoch)
     }
 
-    /// How many commands it has applied in its epoch.
-    fn executed(&self) -> u64 {
+    /// The number of commands that the member has applied in its epoch.
+    fn applied(&self) -> u64 {
         let index = || self.status.as_ref().map_or(0, |status| status.raft_applied_index);
         self.group().map_or_else(index, |group| group.executed)
     }
 
-    /// How many commands others have applied and this member has not; `None` if it is in an earlier epoch.
-    fn lag(&self, all: &[Report]) -> Option<u64> {
-        let newest = all.iter().map(Report::epoch).max().unwrap_or(0);
-        let furthest = all.iter().filter(|report| report.epoch() == newest).map(Report::executed).max().unwrap_or(0);
-        (self.epoch() == newest).then(|| furthest.saturating_sub(self.executed()))
+    /// The number of commands that the member is behind; `None` if it is in an earlier epoch.
+    fn lag(&self, all: &[MemberReport]) -> Option<u64> {
+        let newest = all.iter().map(MemberReport::epoch).max().unwrap_or(0);
+        let applied_max = all.iter().filter(|report| report.epoch() == newest).map(MemberReport::applied).max().unwrap_or(0);
+        (self.epoch() == newest).then(|| applied_max.saturating_sub(self.applied()))
     }
 
-    /// Its role, unless it is a voter.
-    fn seat(&self) -> Option<&str> {
+    /// The member's role, unless it is a voter.
+    fn non_voter_role(&self) -> Option<&str> {
         self.group().map(|group| group.role.as_str()).filter(|role| !matches!(*role, "" | "voter"))
     }
 
-    fn change(&self) -> Option<&str> {
+    fn pending_change(&self) -> Option<&str> {
         self.group().map(|group| group.change.as_str()).filter(|change| !change.is_empty())
     }
 
-    fn lead_waits(&self) -> Option<&str> {
+    fn leader_transfer_blocker(&self) -> Option<&str> {
         self.group().map(|group| group.lead_waits.as_str()).filter(|waits| !waits.is_empty())
     }
 
     fn role(&self) -> &str {
         match &self.status {
             Err(_) => "-",
-            Ok(_) if self.seat().is_some() => self.seat().unwrap_or_default(),
+            Ok(_) if self.non_voter_role().is_some() => self.non_voter_role().unwrap_or_default(),
             Ok(status) if status.is_learner => "observer",
             Ok(status) if status.leader == self.member.id && self.has_leader() => "leader",
             Ok(_) => "voter",
         }
     }
 
-    /// Whether the strategy of its first group has leaders. A server that does not name one is an etcd, which has.
+    /// Whether the group's strategy has a leader. A server that reports no strategy is etcd, which does.
     fn has_leader(&self) -> bool {
         let strategy = self.group().and_then(|group| concur::find(&group.strategy));
         strategy.is_none_or(|strategy| strategy.traits.has_leader)
     }
 
-    fn value(&self, all: &[Report]) -> Value {
+    fn to_json(&self, all: &[MemberReport]) -> Value {
         let status = self.status.as_ref().ok();
         json!({
             "name": self.member.name,
@@ -325,21 +330,21 @@ impl Report {
             "leader": status.map(|status| format!("{:x}", status.leader)),
             "term": status.map(|status| status.raft_term),
             "revision": status.and_then(|status| status.header.as_ref()).map(|header| header.revision),
-            "executed": status.map(|_| self.executed()), "strategy": self.group().map(|group| &group.strategy),
+            "executed": status.map(|_| self.applied()), "strategy": self.group().map(|group| &group.strategy),
             "epoch": status.map(|_| self.epoch()),
             "feature_level": self.group().map(|group| group.feature_level),
             "lag": status.and_then(|_| self.lag(all)),
-            "change": self.change(),
-            "lead_waits": self.lead_waits(),
+            "change": self.pending_change(),
+            "lead_waits": self.leader_transfer_blocker(),
             "disk_bytes": status.map(|status| status.db_size),
             "quota_bytes": status.map(|status| status.db_size_quota),
-            "groups": self.native.iter().flat_map(|native| &native.groups).map(group_value).collect::<Vec<_>>(),
+            "groups": self.native_status.iter().flat_map(|native| &native.groups).map(group_json).collect::<Vec<_>>(),
             "alarms": self.errors(),
         })
     }
 }
 
-fn group_value(group: &GroupStatus) -> Value {
+fn group_json(group: &GroupStatus) -> Value {
     json!({
         "namespace": group.namespace,
         "strategy": group.strategy,
@@ -358,42 +363,42 @@ fn group_value(group: &GroupStatus) -> Value {
     })
 }
 
-fn text(reports: &[Report], wide: bool) -> String {
+fn status_text(reports: &[MemberReport], wide: bool) -> String {
     let mut table = Table::new(&["NAME", "ENDPOINT", "ROLE", "EPOCH", "TERM", "REVISION", "APPLIED", "LAG", "DISK", "STRATEGY", "ALARMS"]);
     for report in reports {
         let errors = report.errors();
         let alarms = if errors.is_empty() { "-".to_owned() } else { errors.join("; ") };
-        let shown = |f: &dyn Fn(&pb::StatusResponse) -> String| report.status.as_ref().map_or("-".to_owned(), f);
+        let cell = |f: &dyn Fn(&pb::StatusResponse) -> String| report.status.as_ref().map_or("-".to_owned(), f);
         table.row([
             report.member.name.clone(),
             report.endpoint.clone(),
             report.role().into(),
-            shown(&|_| report.epoch().to_string()),
-            shown(&|status| status.raft_term.to_string()),
-            shown(&|status| status.header.as_ref().map_or(0, |header| header.revision).to_string()),
-            shown(&|_| report.executed().to_string()),
-            shown(&|_| report.lag(reports).map_or("earlier epoch".into(), |lag| lag.to_string())),
-            shown(&|status| size(status.db_size)),
+            cell(&|_| report.epoch().to_string()),
+            cell(&|status| status.raft_term.to_string()),
+            cell(&|status| status.header.as_ref().map_or(0, |header| header.revision).to_string()),
+            cell(&|_| report.applied().to_string()),
+            cell(&|_| report.lag(reports).map_or("earlier epoch".into(), |lag| lag.to_string())),
+            cell(&|status| format_size(status.db_size)),
             report.group().map_or("-", |group| &group.strategy).to_owned(),
             alarms,
         ]);
     }
     let mut text = table.text();
-    for (report, change) in reports.iter().filter_map(|report| Some((report, report.change()?))) {
+    for (report, change) in reports.iter().filter_map(|report| Some((report, report.pending_change()?))) {
         text += &format!("in progress at {}: {change}\n", report.member.name);
     }
-    for (report, waits) in reports.iter().filter_map(|report| Some((report, report.lead_waits()?))) {
+    for (report, waits) in reports.iter().filter_map(|report| Some((report, report.leader_transfer_blocker()?))) {
         text += &format!("{} leads: {waits}\n", report.member.name);
     }
     text + &if wide { groups_text(reports) } else { String::new() }
 }
 
-/// A line for each group on each node.
-fn groups_text(reports: &[Report]) -> String {
+/// Formats one row per group and node.
+fn groups_text(reports: &[MemberReport]) -> String {
     let mut table =
         Table::new(&["NAME", "NAMESPACE", "STRATEGY", "ROLE", "EPOCH", "TERM", "REVISION", "COMMITTED", "APPLIED", "FEATURE LEVEL"]);
     for report in reports {
-        for group in report.native.iter().flat_map(|native| &native.groups) {
+        for group in report.native_status.iter().flat_map(|native| &native.groups) {
             let numbers = [group.epoch, group.term, group.revision, group.decided, group.executed, group.feature_level.into()]
                 .map(|number| number.to_string());
             let words = [&report.member.name, &group.namespace, &group.strategy, &group.role].map(Clone::clone);
@@ -403,7 +408,7 @@ fn groups_text(reports: &[Report]) -> String {
     format!("\n{}", table.text())
 }
 
-fn size(bytes: i64) -> String {
+fn format_size(bytes: i64) -> String {
     let bytes = bytes as f64;
     for (unit, name) in [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
         if bytes >= f64::from(unit) {

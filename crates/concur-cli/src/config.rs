@@ -1,24 +1,24 @@
-//! Descriptions of systems: `concur validate`, `concur explain`, `concur config explain`.
+//! Commands that inspect system files: `concur validate`, `concur explain` and `concur config explain`.
 
 pub(crate) mod values;
 
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{Output, Table};
-pub(crate) use crate::text::read;
+use crate::output::{OutputArgs, Table};
+pub(crate) use crate::text_file::read;
 use clap::{Args, Subcommand};
-use concur::{Document, Finding, Place, Prediction, System};
+use concur::{Document, Finding, Location, Prediction, System};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Check the description of a system, and predict latencies and tolerated failures
+/// Validate a system file, and predict its latencies and fault tolerance
 #[derive(Debug, Args)]
 pub(crate) struct Validate {
-    /// The system's TOML file; `-` reads standard input
+    /// System file (TOML); `-` reads standard input
     file: PathBuf,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Validate {
@@ -27,31 +27,31 @@ impl Validate {
         let (findings, prediction) = (document.findings(), document.prediction());
         let value = json!({
             "valid": !document.is_invalid(),
-            "findings": findings.iter().map(finding_value).collect::<Vec<_>>(),
-            "prediction": prediction.as_ref().map(prediction_value),
+            "findings": findings.iter().map(finding_json).collect::<Vec<_>>(),
+            "prediction": prediction.as_ref().map(prediction_json),
         });
-        self.output.show(&value, |_| validate_text(findings, prediction.as_ref()))?;
+        self.output.print(&value, |_| validate_text(findings, prediction.as_ref()))?;
         if document.is_invalid() { Err(Failure::silent(Exit::Invalid)) } else { Ok(()) }
     }
 }
 
-fn place_value(place: Option<Place>) -> Value {
+fn location_json(place: Option<Location>) -> Value {
     place.map_or(Value::Null, |place| json!({ "line": place.line, "column": place.column }))
 }
 
-fn finding_value(finding: &Finding) -> Value {
+fn finding_json(finding: &Finding) -> Value {
     json!({
         "code": finding.code,
         "severity": finding.severity.to_string(),
         "field": finding.field,
-        "place": place_value(finding.place),
+        "place": location_json(finding.place),
         "what": finding.what,
         "why": finding.why,
         "do": finding.fix,
     })
 }
 
-fn prediction_value(prediction: &Prediction) -> Value {
+fn prediction_json(prediction: &Prediction) -> Value {
     let millis = |duration: Duration| duration.as_secs_f64() * 1e3;
     let latency = |latency: &concur::Latency| {
         json!({
@@ -84,7 +84,7 @@ fn validate_text(findings: &[Finding], prediction: Option<&Prediction>) -> Strin
     let warnings = findings.len() - errors;
     match prediction {
         None => {
-            let _ = writeln!(text, "invalid: {}, {}", counted(errors, "error"), counted(warnings, "warning"));
+            let _ = writeln!(text, "invalid: {}, {}", pluralize(errors, "error"), pluralize(warnings, "warning"));
         }
         Some(prediction) => prediction_text(prediction, warnings, &mut text),
     }
@@ -93,12 +93,12 @@ fn validate_text(findings: &[Finding], prediction: Option<&Prediction>) -> Strin
 
 fn prediction_text(prediction: &Prediction, warnings: usize, text: &mut String) {
     let Prediction { voters, quorum, failures_survived, .. } = prediction;
-    let _ = writeln!(text, "valid: {}", counted(warnings, "warning"));
+    let _ = writeln!(text, "valid: {}", pluralize(warnings, "warning"));
     let _ = writeln!(
         text,
         "a quorum is {quorum} of {}; the system tolerates {}",
-        counted(*voters, "voter"),
-        counted(*failures_survived, "failure")
+        pluralize(*voters, "voter"),
+        pluralize(*failures_survived, "failure")
     );
     if !prediction.regions_survived.is_empty() {
         let _ = writeln!(text, "the system survives the loss of one of these regions: {}", prediction.regions_survived.join(", "));
@@ -110,12 +110,12 @@ fn prediction_text(prediction: &Prediction, warnings: usize, text: &mut String) 
         let _ = writeln!(text, "but the namespace `{namespace}` stops without any of these regions: {}", regions.join(", "));
     }
     if let Some(leader) = &prediction.leader {
-        let why = if prediction.leader_preferred {
+        let reason = if prediction.leader_preferred {
             "which `lead` prefers".to_owned()
         } else {
-            format!("the best place for all members (`lead = [\"{leader}\"]` makes it so)")
+            format!("the best placement overall (set `lead = [\"{leader}\"]` to prefer it)")
         };
-        let _ = writeln!(text, "write latencies with {leader} as the leader, {why}:");
+        let _ = writeln!(text, "write latencies with {leader} as the leader, {reason}:");
     }
     if !prediction.latencies.is_empty() {
         let mut table = Table::new(&["MEMBER", "REGION", "WRITE", "IN CONFLICT"]);
@@ -126,21 +126,21 @@ fn prediction_text(prediction: &Prediction, warnings: usize, text: &mut String) 
         text.push_str(&table.text());
     }
     if let Some(source) = prediction.source.filter(|source| *source != concur::RoundTripSource::Given) {
-        let _ = writeln!(text, "some round trips were {source}; `[[link]]` tables give your own");
+        let _ = writeln!(text, "some round trips were {source}; add `[[link]]` tables to use your own");
     }
 }
 
-fn counted(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+fn pluralize(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Explain the code of an error or a warning
+/// Explain an error or warning code
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// The code, such as C020 [default: list all codes]
+    /// Code to explain, such as C020 [default: list all codes]
     code: Option<String>,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Explain {
@@ -148,17 +148,17 @@ impl Explain {
         let value = |e: &concur::Explanation| json!({ "code": e.code, "title": e.title, "text": e.text });
         let Some(code) = self.code else {
             let all = Value::Array(concur::explanations().iter().map(value).collect());
-            return self.output.show(&all, explanations_text);
+            return self.output.print(&all, explanations_text);
         };
-        let Some(found) = concur::explain(&code) else {
-            return Err(Failure::new(Exit::Invalid, format!("there is no code `{code}`: `concur explain` lists all codes")));
+        let Some(explanation) = concur::explain(&code) else {
+            return Err(Failure::new(Exit::Invalid, format!("unknown code `{code}`: `concur explain` lists all codes")));
         };
-        self.output.show(&value(found), |_| explanation_text(found))
+        self.output.print(&value(explanation), |_| explanation_text(explanation))
     }
 }
 
 fn explanation_text(explanation: &concur::Explanation) -> String {
-    format!("{}: {}\n\n{}\n", explanation.code, explanation.title, wrapped(explanation.text))
+    format!("{}: {}\n\n{}\n", explanation.code, explanation.title, wrap_text(explanation.text))
 }
 
 fn explanations_text(wide: bool) -> String {
@@ -172,12 +172,12 @@ fn explanations_text(wide: bool) -> String {
     table.text()
 }
 
-/// In lines that are read easily.
-fn wrapped(text: &str) -> String {
+/// Wraps text to a readable line width.
+fn wrap_text(text: &str) -> String {
     const WIDTH: usize = 88;
     let mut lines = vec![String::new()];
     for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is always a line");
+        let line = lines.last_mut().expect("`lines` is never empty");
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > WIDTH {
             lines.push(word.to_owned());
         } else {
@@ -194,81 +194,82 @@ pub(crate) enum Config {
     Explain(ConfigExplain),
 }
 
-/// Print each value of a system with its source (the place in the file, or the default), and each CONCUR_* variable that is set
+/// Print every setting with its source (file location or default), and every CONCUR_* variable that is set
 #[derive(Debug, Args)]
 pub(crate) struct ConfigExplain {
-    /// The system's TOML file; `-` reads standard input
+    /// System file (TOML); `-` reads standard input
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-/// A value, and where it comes from.
+/// A setting's value and source.
 struct Setting {
     field: String,
     value: String,
-    from: String,
-    place: Option<Place>,
+    source: String,
+    location: Option<Location>,
 }
 
 impl Config {
-    /// `program` has the flags and variables that are told about.
-    pub(crate) fn run(self, program: &clap::Command) -> Outcome {
+    /// `root_command` provides the flags whose variables are reported.
+    pub(crate) fn run(self, root_command: &clap::Command) -> Outcome {
         match self {
-            Self::Explain(explain) => explain.run(program),
+            Self::Explain(explain) => explain.run(root_command),
         }
     }
 }
 
 impl ConfigExplain {
-    fn run(self, program: &clap::Command) -> Outcome {
+    fn run(self, root_command: &clap::Command) -> Outcome {
         let mut settings = match &self.config {
-            Some(file) => from_file(file)?,
-            None => from_system(&System::default(), |_| None, ""),
+            Some(file) => settings_from_file(file)?,
+            None => settings_from_system(&System::default(), |_| None, ""),
         };
-        variables(program, &mut settings);
-        let value = |s: &Setting| json!({ "name": s.field, "value": s.value, "from": s.from, "place": place_value(s.place) });
-        self.output.show(&Value::Array(settings.iter().map(value).collect()), |_| settings_text(&settings))
+        collect_env_settings(root_command, &mut settings);
+        let value = |s: &Setting| json!({ "name": s.field, "value": s.value, "from": s.source, "place": location_json(s.location) });
+        self.output.print(&Value::Array(settings.iter().map(value).collect()), |_| settings_text(&settings))
     }
 }
 
 fn settings_text(settings: &[Setting]) -> String {
     let mut table = Table::new(&["NAME", "VALUE", "FROM"]);
     for setting in settings {
-        let from = match setting.place {
-            Some(place) => format!("{}:{}:{}", setting.from, place.line, place.column),
-            None => setting.from.clone(),
+        let from = match setting.location {
+            Some(place) => format!("{}:{}:{}", setting.source, place.line, place.column),
+            None => setting.source.clone(),
         };
         table.row([setting.field.clone(), setting.value.clone(), from]);
     }
     table.text()
 }
 
-fn from_file(file: &Path) -> Outcome<Vec<Setting>> {
+fn settings_from_file(file: &Path) -> Outcome<Vec<Setting>> {
     let document = Document::read(&read(file)?);
-    let invalid = |invalid: concur::Invalid| Failure::new(Exit::Invalid, format!("{} is not a valid system\n{invalid}", file.display()));
+    let invalid =
+        |invalid: concur::ValidationError| Failure::new(Exit::Invalid, format!("{} is not a valid system\n{invalid}", file.display()));
     let system = document.clone().into_system().map_err(invalid)?;
-    Ok(from_system(&system, |field| document.place(field), &file.display().to_string()))
+    Ok(settings_from_system(&system, |field| document.place(field), &file.display().to_string()))
 }
 
-fn from_system(system: &System, place: impl Fn(&str) -> Option<Place>, file: &str) -> Vec<Setting> {
+fn settings_from_system(system: &System, place: impl Fn(&str) -> Option<Location>, file: &str) -> Vec<Setting> {
     let setting = |(field, value): (String, String)| {
-        let place = place(&field);
-        let from = if place.is_some() { file } else { "default" };
-        Setting { field, value, from: from.into(), place }
+        let location = place(&field);
+        let from = if location.is_some() { file } else { "default" };
+        Setting { field, value, source: from.into(), location }
     };
     values::values(system).into_iter().map(setting).collect()
 }
 
-/// Every variable that is set and stands for a flag.
-fn variables(command: &clap::Command, settings: &mut Vec<Setting>) {
+/// Appends every environment variable that is set and corresponds to a flag.
+fn collect_env_settings(command: &clap::Command, settings: &mut Vec<Setting>) {
     for argument in command.get_arguments() {
         let Some(name) = argument.get_env().and_then(|name| name.to_str()) else { continue };
         if let Some(value) = std::env::var_os(name).filter(|_| settings.iter().all(|setting| setting.field != name)) {
             let value = value.to_string_lossy().into_owned();
-            settings.push(Setting { field: name.into(), value, from: "environment".into(), place: None });
+            settings.push(Setting { field: name.into(), value, source: "environment".into(), location: None });
         }
     }
-    command.get_subcommands().for_each(|command| variables(command, settings));
+    command.get_subcommands().for_each(|command| collect_env_settings(command, settings));
 }

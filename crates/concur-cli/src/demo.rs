@@ -1,9 +1,8 @@
-//! `concur demo`: a cluster of real processes on this machine, and what happens when one of them is killed.
+//! `concur demo`: runs a cluster of local processes, kills one and shows the recovery.
 //!
-//! Every line of the tour is a claim that was just measured or checked; a line that does not hold is printed as such, and with
-//! `--once` decides the exit code. The nodes are children running `concur serve` with data in a temporary directory. They hold the
-//! other end of their standard input, so that they end with this process however it ends; the directory of one that was killed
-//! is removed by the next demo.
+//! Every line of the tour reports a measurement or a check. A failed check is marked, and with `--once` it sets the exit code. The nodes
+//! are child processes that run `concur serve` in a temporary directory. Each exits when its standard input closes, so none outlives this
+//! process, however it ends. If a demo is killed, the next one removes its directory.
 
 mod client;
 mod control;
@@ -11,7 +10,7 @@ mod nodes;
 mod tour;
 
 use crate::exit::{Exit, Failure, Outcome};
-use crate::serve::decision_making_of;
+use crate::serve::parse_strategy;
 use clap::Args;
 use nodes::Nodes;
 use std::cell::RefCell;
@@ -23,30 +22,30 @@ pub(crate) use control::{Kill, Start, endpoints};
 /// Run a demo cluster, kill a node, and check that no acknowledged write is lost
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
-    /// The strategy, one of those that `concur strategies` lists
+    /// Strategy to run (see `concur strategies`)
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
-    /// The number of nodes
+    /// Number of nodes
     #[arg(long, env = "CONCUR_NODES", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9), value_name = "COUNT")]
     nodes: u8,
-    /// Exit after the tour; the exit code is 0 only if every check held
+    /// Exit after the tour; the exit code is 0 only if every check passed
     #[arg(long, env = "CONCUR_ONCE")]
     once: bool,
 }
 
 impl Demo {
     pub(crate) fn run(self) -> Outcome {
-        let strategy = decision_making_of(self.strategy.as_deref())?.0;
+        let strategy = parse_strategy(self.strategy.as_deref())?.0;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start: {error}")))?;
+        let runtime = runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?;
         let local = tokio::task::LocalSet::new();
         local.block_on(&runtime, async {
-            nodes::sweep();
+            nodes::remove_stale_directories();
             let nodes = Rc::new(RefCell::new(Nodes::start(strategy, usize::from(self.nodes))?));
             let outcome = tokio::select! {
-                outcome = self.show(&nodes, strategy) => outcome,
-                name = asked_to_stop() => {
-                    if self.once { Err(Failure::new(Exit::Failure, format!("stopped by {name} before the tour was over"))) } else { Ok(()) }
+                outcome = self.run_tour(&nodes, strategy) => outcome,
+                name = shutdown_signal() => {
+                    if self.once { Err(Failure::new(Exit::Failure, format!("interrupted by {name} before the tour finished"))) } else { Ok(()) }
                 }
             };
             nodes::stop(&nodes).await;
@@ -54,20 +53,20 @@ impl Demo {
         })
     }
 
-    async fn show(&self, nodes: &Rc<RefCell<Nodes>>, strategy: concur::Strategy) -> Outcome {
-        let serving = tokio::task::spawn_local(control::serve(nodes.clone())?);
-        let held = tour::run(nodes, strategy).await?;
+    async fn run_tour(&self, nodes: &Rc<RefCell<Nodes>>, strategy: concur::Strategy) -> Outcome {
+        let control_server = tokio::task::spawn_local(control::serve(nodes.clone())?);
+        let passed = tour::run(nodes, strategy).await?;
         if self.once {
-            serving.abort();
-            return if held { Ok(()) } else { Err(Failure::new(Exit::Failure, "a check of the tour failed; its line begins with ✗")) };
+            control_server.abort();
+            return if passed { Ok(()) } else { Err(Failure::new(Exit::Failure, "a check failed; see the line marked ✗")) };
         }
-        tour::invite(&nodes.borrow());
+        tour::print_next_steps(&nodes.borrow());
         std::future::pending().await
     }
 }
 
-/// Ends with the first signal that asks to stop.
-async fn asked_to_stop() -> &'static str {
+/// Waits for SIGINT, SIGTERM or SIGHUP, and returns the signal's name.
+async fn shutdown_signal() -> &'static str {
     let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()), signal(SignalKind::hangup()));
     let (Ok(mut interrupt), Ok(mut terminate), Ok(mut hangup)) = signals else { return std::future::pending().await };
     tokio::select! {

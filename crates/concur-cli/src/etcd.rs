@@ -1,24 +1,24 @@
-//! The `etcd` program: one node, started as etcd is.
+//! The `etcd` binary: starts one node from etcd's command line.
 //!
-//! It takes etcd's flags in the forms that Go's flag package takes (`-name n1`, `--name=n1`), its `ETCD_*` variables and its file
-//! (`--config-file`, YAML, which counts alone), with etcd's defaults, and starts what `concur serve` starts. Flags that have a meaning
-//! here do what they say; the others are taken with a warning that names them, and what no etcd has is refused (`flags`). What would
-//! change the meaning of everything else, such as discovery through another etcd, is refused with what to do instead.
+//! It accepts etcd's flags in Go's syntax (`-name n1`, `--name=n1`), its `ETCD_*` variables and its YAML file (`--config-file`, which
+//! overrides both), applies etcd's defaults, and starts the same node as `concur serve`. Supported flags behave as in etcd, inapplicable
+//! ones are ignored with a warning, and unknown ones are rejected (`flags`). Flags that cannot be ignored safely, such as discovery through
+//! another etcd, are rejected with an alternative.
 //!
-//! `--strategy` (`ETCD_STRATEGY`, `CONCUR_STRATEGY`) is ours. Logs are lines of JSON as etcd writes them (`logs`). Beyond loopback
-//! without TLS it warns, as what starts it expects.
+//! `--strategy` (`ETCD_STRATEGY`, `CONCUR_STRATEGY`) is a Concur extension. Logs are JSON lines in etcd's format (`logs`). As in etcd, a
+//! non-loopback listener without TLS causes only a warning.
 //!
-//! What is not here: `etcd gateway` and `etcd grpc-proxy`.
+//! `etcd gateway` and `etcd grpc-proxy` are not implemented.
 
 mod args;
+mod config_file;
 mod discovery;
-mod file;
 mod flags;
 mod logs;
 mod node;
 
 use crate::serve;
-use args::Parsed;
+use args::Invocation;
 use flags::Settings;
 use std::process::ExitCode;
 
@@ -37,27 +37,27 @@ const USAGE: &str = "Usage:
     Path to the server configuration file. If it is given, other flags and variables are ignored.
 ";
 
-/// Runs the program.
+/// Runs the `etcd` binary.
 pub(crate) fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
     match args::parse(&arguments) {
-        Ok(Parsed::Help) => {
+        Ok(Invocation::Help) => {
             println!("{USAGE}\n{}", flags::help());
             ExitCode::SUCCESS
         }
-        Ok(Parsed::Version) => {
+        Ok(Invocation::Version) => {
             print!("{}", version());
             ExitCode::SUCCESS
         }
-        Ok(Parsed::Flags(given)) => run(given),
-        Err(why) => {
-            eprintln!("{why}\n{USAGE}");
+        Ok(Invocation::Flags(flags)) => run(flags),
+        Err(error) => {
+            eprintln!("{error}\n{USAGE}");
             ExitCode::from(2)
         }
     }
 }
 
-/// What scripts look for, and what this is.
+/// Returns the version lines that scripts expect from etcd, followed by Concur's version.
 fn version() -> String {
     let (os, machine) = (std::env::consts::OS, if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH });
     format!(
@@ -68,44 +68,44 @@ fn version() -> String {
     )
 }
 
-fn run(given: Vec<(String, String)>) -> ExitCode {
-    match variables().and_then(|variables| Settings::gather(given, variables)).and_then(|settings| start(&settings)) {
+fn run(flags: Vec<(String, String)>) -> ExitCode {
+    match env_variables().and_then(|variables| Settings::merge(flags, variables)).and_then(|settings| start(&settings)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
+        Err(error) => {
             if tracing::dispatcher::has_been_set() {
-                tracing::error!("{why}");
+                tracing::error!("{error}");
             } else {
-                eprintln!("{why}");
+                eprintln!("{error}");
             }
             ExitCode::FAILURE
         }
     }
 }
 
-/// The variables that are meant for this program. Others may hold any bytes.
-fn variables() -> Result<Vec<(String, String)>, String> {
+/// Returns the environment variables that configure this binary. Only these must be valid UTF-8.
+fn env_variables() -> Result<Vec<(String, String)>, String> {
     let mut variables = Vec::new();
     for (name, value) in std::env::vars_os() {
-        let Some(name) = name.to_str().filter(|name| flags::is_variable(name)) else { continue };
-        let value = value.into_string().map_err(|value| format!("invalid value {value:?} for {name}: write it in UTF-8"))?;
+        let Some(name) = name.to_str().filter(|name| flags::is_config_variable(name)) else { continue };
+        let value = value.into_string().map_err(|value| format!("invalid value {value:?} for {name}: not valid UTF-8"))?;
         variables.push((name.to_owned(), value));
     }
     Ok(variables)
 }
 
 fn start(settings: &Settings) -> Result<(), String> {
-    logs::start(settings)?;
+    logs::init(settings)?;
     for warning in settings.warnings() {
         tracing::warn!("{warning}");
     }
-    let launch = node::launch(settings)?;
-    serve::launch(&launch).map_err(|error| error.to_string())
+    let launch = node::node_spec(settings)?;
+    serve::run_node(&launch).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn scripts_find_the_version_in_its_line() {
+    fn version_output_matches_etcd_format() {
         let version = super::version();
         let first = version.lines().next().unwrap();
         let number = first.strip_prefix("etcd Version: ").unwrap();

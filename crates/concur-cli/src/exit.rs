@@ -1,4 +1,4 @@
-//! How commands end: the exit codes, and the message of a failure.
+//! Exit codes and error messages.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -10,15 +10,15 @@ pub(crate) enum Exit {
     Ok = 0,
     /// The command failed.
     Failure = 1,
-    /// No server answered, or a write has no answer and may have been applied.
+    /// No server responded, or a write got no response and may have been applied.
     Unreachable = 2,
     /// The input is invalid.
     Invalid = 3,
-    /// A server answered, and there is no quorum.
+    /// A server responded, but the cluster has no quorum.
     NoQuorum = 4,
-    /// The cluster works, and a member has a problem.
+    /// The cluster is available, but a member is unhealthy.
     Unhealthy = 5,
-    /// The command line is wrong.
+    /// The command line is invalid.
     Usage = 64,
 }
 
@@ -28,15 +28,15 @@ impl Exit {
     }
 }
 
-/// A command that failed.
+/// The exit code and message of a failed command.
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
-    /// Empty if the output says everything.
+    /// Empty if the command's output already explains the failure.
     message: String,
 }
 
-/// How a command ends.
+/// The result of a command.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
@@ -44,31 +44,30 @@ impl Failure {
         Self { code: exit as u8, message: message.into() }
     }
 
-    /// A failure without a message, because the output says everything.
+    /// Creates a failure without a message, for commands whose output already explains it.
     pub(crate) fn silent(exit: Exit) -> Self {
         Self::new(exit, "")
     }
 
-    /// Whether it has this exit code.
+    /// Whether the failure has this exit code.
     pub(crate) fn is(&self, exit: Exit) -> bool {
         self.code == exit as u8
     }
 
-    /// Its message.
     pub(crate) fn into_message(self) -> String {
         self.message
     }
 
     pub(crate) fn report(self) -> ExitCode {
         if !self.message.is_empty() {
-            say(Tone::Error, &self.message);
+            print_message(MessageKind::Error, &self.message);
         }
         ExitCode::from(self.code)
     }
 }
 
-/// The outcome of a part of the program that prints its own messages.
-pub(crate) fn done(code: i32) -> Outcome {
+/// Converts the exit code of a component that prints its own messages.
+pub(crate) fn from_exit_code(code: i32) -> Outcome {
     match u8::try_from(code) {
         Ok(0) => Ok(()),
         Ok(code) => Err(Failure { code, message: String::new() }),
@@ -78,20 +77,20 @@ pub(crate) fn done(code: i32) -> Outcome {
 
 /// The kind of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub(crate) enum MessageKind {
     /// The command failed.
     Error,
-    /// For information.
+    /// An informational message.
     Note,
 }
 
-/// Writes a message on standard error. One that nobody can read is no reason to stop.
-pub(crate) fn say(tone: Tone, message: &str) {
-    let mut to = std::io::stderr().lock();
-    let coloured = to.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    drop(match (tone, coloured) {
-        (Tone::Error, true) => writeln!(to, "\x1b[1;31merror:\x1b[0m {message}"),
-        (Tone::Error, false) => writeln!(to, "error: {message}"),
-        (Tone::Note, _) => writeln!(to, "{message}"),
+/// Writes a message to standard error, ignoring write errors.
+pub(crate) fn print_message(kind: MessageKind, message: &str) {
+    let mut stderr = std::io::stderr().lock();
+    let coloured = stderr.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    drop(match (kind, coloured) {
+        (MessageKind::Error, true) => writeln!(stderr, "\x1b[1;31merror:\x1b[0m {message}"),
+        (MessageKind::Error, false) => writeln!(stderr, "error: {message}"),
+        (MessageKind::Note, _) => writeln!(stderr, "{message}"),
     });
 }

@@ -1,38 +1,38 @@
-//! `concur import …`: creates a cluster from the data directories of another system, which is stopped.
+//! `concur import …`: creates a cluster from the data directories of another, stopped system.
 
-use crate::exit::{Exit, Failure, Outcome, Tone, say};
-use crate::output::Output;
-use crate::snapshot::{Founder, Made, Raised};
+use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::output::OutputArgs;
+use crate::snapshot::{BumpRevisionArgs, NewMemberArgs, RestoredMember};
 use clap::{Args, Subcommand};
 use concur::offline::{EtcdChoice, EtcdDirectoryError, EtcdImportError, EtcdLogError, EtcdMember, FileOptions, choose_etcd};
 use serde_json::json;
 use std::path::PathBuf;
 
-/// Import the data of another system
+/// Import data from another system
 #[derive(Debug, Subcommand)]
 pub(crate) enum Import {
-    /// Create the data directory of a new cluster's member from the data directories of a stopped etcd
+    /// Create a new cluster member's data directory from the data directories of a stopped etcd cluster
     ///
-    /// Stop etcd with SIGTERM first. For a cluster, copy the data directories of a majority of its members to this machine and name them
-    /// all: the import compares them, takes the store that has applied the most, and changes nothing in them. Then start the new member with
-    /// `concur serve` and the same name, members and data directory.
+    /// Stop etcd with SIGTERM first. For a multi-member cluster, copy the data directories of a majority of the members to this machine and
+    /// pass them all. The import compares them, uses the one with the highest applied index, and modifies none of them. Then start the new
+    /// member with `concur serve`, using the same name, members and data directory.
     Etcd(Etcd),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Etcd {
-    /// The data directories of etcd, as in its --data-dir
+    /// etcd data directories (etcd's --data-dir)
     #[arg(required = true, value_name = "DATA_DIR")]
     directories: Vec<PathBuf>,
-    /// Import even if writes that etcd acknowledged may be missing, because other members are lost or the log cannot be applied
+    /// Import even if acknowledged writes may be missing, because other members are lost or the log cannot be applied
     #[arg(long, env = "CONCUR_ACCEPT_LOSS")]
     accept_loss: bool,
     #[command(flatten)]
-    founder: Founder,
+    founder: NewMemberArgs,
     #[command(flatten)]
-    raised: Raised,
+    raised: BumpRevisionArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Import {
@@ -45,17 +45,18 @@ impl Import {
 
 impl Etcd {
     fn run(self) -> Outcome {
-        let choice = choose_etcd(&self.directories, self.accept_loss).map_err(|error| Failure::new(exit(&error), error.to_string()))?;
+        let choice =
+            choose_etcd(&self.directories, self.accept_loss).map_err(|error| Failure::new(exit_code(&error), error.to_string()))?;
         if choice.lost > 0 {
-            say(
-                Tone::Note,
-                &format!("the import leaves out {} entries of etcd's log, which may have been acknowledged to clients", choice.lost),
+            print_message(
+                MessageKind::Note,
+                &format!("the import omits {} entries of etcd's log, which may have been acknowledged to clients", choice.lost),
             );
         }
-        // A database in a data directory has no hash behind it.
-        let taken = FileOptions { skip_hash: true, raise: self.raised.bump_revision };
-        let made = self.founder.make(std::slice::from_ref(&choice.database), taken)?;
-        let mut value = made.value();
+        // A database in a data directory has no trailing hash.
+        let file_options = FileOptions { skip_hash: true, raise: self.raised.bump_revision };
+        let member = self.founder.restore(std::slice::from_ref(&choice.database), file_options)?;
+        let mut value = member.to_json();
         value["etcd"] = json!({
             "taken": choice.directory.display().to_string(),
             "voters": choice.voters,
@@ -68,40 +69,40 @@ impl Etcd {
                 "applied": one.applied,
             })).collect::<Vec<_>>(),
         });
-        self.output.show(&value, |_| why(&choice) + &made.text() + &next(&made))
+        self.output.print(&value, |_| choice_text(&choice) + &member.text() + &next_steps_text(&member))
     }
 }
 
-/// What was compared, and what is taken.
-fn why(choice: &EtcdChoice) -> String {
+/// Describes the directories that were compared, and which one was imported.
+fn choice_text(choice: &EtcdChoice) -> String {
     let mut text = String::new();
     if choice.compared.len() > 1 {
         for EtcdMember { directory, name, term, index, applied } in &choice.compared {
             text += &format!("{}: {name}, last log entry {index} of term {term}, applied up to {applied}\n", directory.display());
         }
     }
-    let because = match (choice.voters, choice.compared.len()) {
+    let reason = match (choice.voters, choice.compared.len()) {
         (1, _) => "the only voting member",
-        (_, 1) => "the only directory of several members",
-        _ => "it applied the most",
+        (_, 1) => "the only directory given for a multi-member cluster",
+        _ => "highest applied index",
     };
-    text + &format!("imported: {} ({because})\n", choice.directory.display())
+    text + &format!("imported: {} ({reason})\n", choice.directory.display())
 }
 
-fn next(made: &Made) -> String {
-    let others = match made.members {
+fn next_steps_text(member: &RestoredMember) -> String {
+    let others = match member.member_count {
         1 => "add more members with `concur member add`, each with an empty data directory",
         _ => "before that, run this command for every other member, with the same etcd directories and the member's --name and --data-dir",
     };
     format!(
         "next: start {} with `concur serve --data-dir {}` and the same members as here; {others}.\n\
          Do not start etcd on its old directories again: the two stores would diverge\n",
-        made.name,
-        made.data_dir.display()
+        member.name,
+        member.data_dir.display()
     )
 }
 
-fn exit(error: &EtcdImportError) -> Exit {
+fn exit_code(error: &EtcdImportError) -> Exit {
     match error {
         EtcdImportError::Directory(EtcdDirectoryError::Io { .. } | EtcdDirectoryError::Log(EtcdLogError::Io { .. })) => Exit::Failure,
         _ => Exit::Invalid,

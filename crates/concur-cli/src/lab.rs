@@ -1,8 +1,9 @@
-//! `concur lab`: which system serves a scenario best, with a report and the file that runs it; `concur viz`: one picture of that.
+//! `concur lab` searches for the best system for a scenario, and writes a report and a system file. `concur viz` draws one figure of the
+//! report.
 
-use crate::exit::{Exit, Failure, Outcome, Tone, say};
-use crate::output::{Output, Table, write};
-use crate::text;
+use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::output::{OutputArgs, Table, write};
+use crate::text_file;
 use clap::{Args, ValueEnum};
 use concur::Scenario;
 use concur_lab::{Comparison, EXAMPLE, FIGURES, LatencySummary, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
@@ -12,34 +13,34 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Find the strategy, placement and leader that serve your clients best
+/// Find the best strategy, placement and leader for your workload
 ///
-/// The file says where clients are, what they do and which failures to survive: `concur lab --example` prints one. Without a file, that one is
-/// used. The answer comes with a report, a table of all candidates, and the file with which `concur serve` runs what was chosen.
+/// The scenario file describes the client regions, the workload and the failures to survive. `concur lab --example` prints an example,
+/// which is also the default. The command writes a report, a table of all candidates, and a system file for `concur serve`.
 #[derive(Debug, Args)]
 pub(crate) struct Lab {
-    /// The scenario: a system's file with `[clients]`, `[workload]` and `[[failure]]`; `-` reads standard input
+    /// Scenario file: a system file with `[clients]`, `[workload]` and `[[failure]]`; `-` reads standard input
     file: Option<PathBuf>,
-    /// Print the example file, and do nothing else
+    /// Print the example scenario and exit
     #[arg(long, env = "CONCUR_EXAMPLE")]
     example: bool,
-    /// The directory for report.html, results.csv and system.toml
+    /// Output directory for report.html, results.csv and system.toml
     #[arg(long, env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
     dir: PathBuf,
     #[command(flatten)]
     search: SearchArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-/// Draw one picture of the lab's report as a file of its own
+/// Write one figure of the lab report to a file
 #[derive(Debug, Args)]
 pub(crate) struct Viz {
-    /// Which picture
+    /// Figure to draw
     picture: Picture,
-    /// The scenario; without one, the example
+    /// Scenario file [default: the example]
     file: Option<PathBuf>,
-    /// The file to write; `.html` where another ending is not given [default: the picture's name, with `.svg`]
+    /// Output file; SVG if it ends in `.svg`, otherwise HTML [default: the figure's name, with `.svg`]
     #[arg(long, env = "CONCUR_VIZ_TO", value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
@@ -50,28 +51,28 @@ pub(crate) struct Viz {
 enum Picture {
     /// Clients, replicas, the leader and each region's nearest quorum
     Map,
-    /// The scenario as it was understood
+    /// Summary of the parsed scenario
     Scenario,
-    /// The round trips, with the estimates marked
+    /// Round trips, with estimates marked
     RoundTrips,
     /// Candidates by mean latency when healthy and after a failure, and by traffic
     Front,
-    /// The p99 latency by conflict rate, with its crossover
+    /// p99 latency by conflict rate, with the crossover
     #[value(alias = "crossovers")]
     Flip,
-    /// How long the clients of each region wait
+    /// Latency by client region
     WhoPays,
-    /// How slow the slowest operations are
+    /// Tail latency
     Tail,
     /// Throughput during the worst failure
     Fault,
     /// Latency by throughput
     Knee,
-    /// What one write waits for
+    /// Message flow of one write
     Lanes,
-    /// What more replicas cost
+    /// Cost of additional replicas
     Replicas,
-    /// Which losses stop the system
+    /// Failures that make the system unavailable
     Losses,
     /// Latency and staleness of reads, by level and region
     Levels,
@@ -79,16 +80,16 @@ enum Picture {
 
 #[derive(Debug, Args)]
 struct SearchArgs {
-    /// A CSV file of round trips in milliseconds: `site,A,B`, then a line for each site. Its sites may hold replicas
+    /// CSV file of round trips in milliseconds: a `site,A,B` header, then one row per site. Its sites may hold replicas
     #[arg(long, env = "CONCUR_TOPOLOGY", value_name = "FILE")]
     topology: Option<PathBuf>,
-    /// The number of seeds for the last two candidates, as far as the time limit allows
+    /// Number of seeds for the two finalists, within the time limit
     #[arg(long, env = "CONCUR_LAB_SEEDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10_000), value_name = "N")]
     seeds: u64,
-    /// The first seed; the same one gives the same results
+    /// First seed; the same seed gives the same results
     #[arg(long, env = "CONCUR_LAB_SEED", default_value_t = 1, value_name = "X")]
     seed: u64,
-    /// The number of threads [default: one for each core]
+    /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
 }
@@ -99,37 +100,37 @@ impl Lab {
             return write(EXAMPLE);
         }
         let scenario = self.search.scenario(self.file.as_deref())?;
-        // Before a minute of work, not after it.
-        std::fs::create_dir_all(&self.dir).map_err(|error| cannot("create", &self.dir, &error))?;
-        let found = self.search.search(&scenario)?;
+        // Fail before the search, which takes about a minute.
+        std::fs::create_dir_all(&self.dir).map_err(|error| io_failure("create", &self.dir, &error))?;
+        let comparison = self.search.search(&scenario)?;
         let title = self.file.as_deref().and_then(Path::file_stem).map_or("Which consensus fits".into(), |stem| stem.to_string_lossy());
-        let page = found.report(&title).map_err(failure)?;
-        let result = found.result();
+        let page = comparison.report(&title).map_err(search_failure)?;
+        let result = comparison.result();
         self.back_up_system(&result.system_toml)?;
-        let files = [("report.html", page.html()), ("results.csv", found.csv()), ("system.toml", result.system_toml.clone())];
+        let files = [("report.html", page.html()), ("results.csv", comparison.csv()), ("system.toml", result.system_toml.clone())];
         for (name, text) in files {
             let file = self.dir.join(name);
-            std::fs::write(&file, text).map_err(|error| cannot("write", &file, &error))?;
+            std::fs::write(&file, text).map_err(|error| io_failure("write", &file, &error))?;
         }
         let mut value = json!(result);
-        // The earlier name of `crossovers`.
+        // `flips` is an alias of `crossovers`, kept for compatibility.
         value["flips"] = json!(result.crossovers);
-        self.output.show(&value, |wide| self.text(&result, wide))
+        self.output.print(&value, |wide| self.text(&result, wide))
     }
 
-    /// Keeps an earlier system.toml that differs from the new one: its header asks the user to edit it.
+    /// Backs up an existing system.toml that differs from the new one, because its header invites the user to edit it.
     fn back_up_system(&self, new: &str) -> Outcome {
         let (file, backup) = (self.dir.join("system.toml"), self.dir.join("system.toml.bak"));
         if file.is_file() && std::fs::read(&file).is_ok_and(|old| old != new.as_bytes()) {
-            std::fs::copy(&file, &backup).map_err(|error| cannot("write", &backup, &error))?;
-            say(Tone::Note, &format!("the previous system.toml is now {}", backup.display()));
+            std::fs::copy(&file, &backup).map_err(|error| io_failure("write", &backup, &error))?;
+            print_message(MessageKind::Note, &format!("the previous system.toml is now {}", backup.display()));
         }
         Ok(())
     }
 
     fn text(&self, result: &SearchResult, wide: bool) -> String {
-        let headings = ["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
-        let mut table = Table::new(&[&headings[..], if wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
+        let headers = ["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
+        let mut table = Table::new(&[&headers[..], if wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
         for row in &result.rows {
             let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
             let leader = param_leader.clone().unwrap_or_else(|| "-".into());
@@ -138,9 +139,14 @@ impl Lab {
             // The two are equal if no failure was simulated.
             let after_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
             let mut cells = vec![rank.to_string(), (*param_strategy).into(), replicas, leader];
-            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, after_ms].map(millis));
+            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, after_ms].map(format_millis));
             if wide {
-                cells.extend([param_regions.join(" "), millis(row.predicted_mean_ms), format!("{:.0}", row.far_bytes), seeds.to_string()]);
+                cells.extend([
+                    param_regions.join(" "),
+                    format_millis(row.predicted_mean_ms),
+                    format!("{:.0}", row.far_bytes),
+                    seeds.to_string(),
+                ]);
             }
             table.row(cells);
         }
@@ -148,7 +154,7 @@ impl Lab {
         format!(
             "{}\n\n{}{}\nWrote {dir}/report.html, {dir}/results.csv and {dir}/system.toml.\nRun it: concur serve --config {dir}/system.toml\n",
             result.verdict.join("\n"),
-            namespaces(result),
+            namespaces_text(result),
             table.text()
         )
     }
@@ -159,21 +165,21 @@ impl Viz {
         let scenario = self.search.scenario(self.file.as_deref())?;
         let name = self.picture.to_possible_value().map_or(String::new(), |value| value.get_name().to_owned());
         let to = self.to.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.svg")));
-        let found = self.search.search(&scenario)?;
+        let comparison = self.search.search(&scenario)?;
         let Some((_, draw)) = FIGURES.iter().find(|(known, _)| *known == name) else {
-            return Err(Failure::new(Exit::Usage, format!("no picture is called {name}")));
+            return Err(Failure::new(Exit::Usage, format!("unknown figure {name}")));
         };
-        let picture = draw(&found).map_err(failure)?;
-        let is_svg = to.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("svg"));
+        let picture = draw(&comparison).map_err(search_failure)?;
+        let is_svg = to.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
         let text = if is_svg { concur_viz::svg(picture.as_ref()) } else { concur_viz::html(picture.as_ref()) };
-        std::fs::write(&to, text).map_err(|error| cannot("write", &to, &error))?;
+        std::fs::write(&to, text).map_err(|error| io_failure("write", &to, &error))?;
         write(format!("{} {}\nWrote {}.\n", picture.question(), picture.answer(), to.display()))
     }
 }
 
 impl SearchArgs {
     fn scenario(&self, file: Option<&Path>) -> Outcome<Scenario> {
-        let text = file.map_or_else(|| Ok(EXAMPLE.to_owned()), text::read)?;
+        let text = file.map_or_else(|| Ok(EXAMPLE.to_owned()), text_file::read)?;
         let name = file.map_or("the example".into(), |file| file.display().to_string());
         let mut scenario = Scenario::from_toml(&text).map_err(|invalid| Failure::new(Exit::Invalid, format!("{name}\n{invalid}")))?;
         if let Some(file) = &self.topology {
@@ -184,57 +190,57 @@ impl SearchArgs {
 
     fn search<'s>(&self, scenario: &'s Scenario) -> Outcome<Comparison<'s>> {
         let line = ProgressLine::default();
-        let mut search = Search::new(scenario).map_err(|invalid| failure(invalid.into()))?;
+        let mut search = Search::new(scenario).map_err(|invalid| search_failure(invalid.into()))?;
         search = search.seeds(self.seeds).first_seed(self.seed);
         if let Some(threads) = self.threads {
             search = search.threads(threads.into());
         }
-        let (first, seen) = search.provisional().map_err(|invalid| failure(invalid.into()))?;
-        say(
-            Tone::Note,
-            &format!("{seen} candidates were ranked by distance; the best has a mean of {}. Simulating …", millis(first.now_ms)),
+        let (first, ranked) = search.provisional().map_err(|invalid| search_failure(invalid.into()))?;
+        print_message(
+            MessageKind::Note,
+            &format!("{ranked} candidates were ranked by distance; the best has a mean of {}. Simulating …", format_millis(first.now_ms)),
         );
-        let found = search.on_progress(move |progress| line.show(progress)).run().map_err(failure);
+        let comparison = search.on_progress(move |progress| line.show(progress)).run().map_err(search_failure);
         if std::io::stderr().is_terminal() {
             drop(write!(std::io::stderr().lock(), "\r\x1b[K"));
         }
-        found
+        comparison
     }
 }
 
-/// How far the search is, on a terminal.
+/// The search's progress indicator on a terminal.
 struct ProgressLine {
-    began: Instant,
-    last: Mutex<Option<Instant>>,
+    started_at: Instant,
+    last_shown_at: Mutex<Option<Instant>>,
 }
 
 impl Default for ProgressLine {
     fn default() -> Self {
-        Self { began: Instant::now(), last: Mutex::new(None) }
+        Self { started_at: Instant::now(), last_shown_at: Mutex::new(None) }
     }
 }
 
 impl ProgressLine {
     /// Shows the progress, at most ten times a second.
     fn show(&self, Progress { done, of }: Progress) {
-        let Ok(mut last) = self.last.lock() else { return };
+        let Ok(mut last) = self.last_shown_at.lock() else { return };
         if !std::io::stderr().is_terminal() || last.is_some_and(|last| last.elapsed() < Duration::from_millis(100)) {
             return;
         }
         *last = Some(Instant::now());
-        let left = self.began.elapsed().as_secs_f64() / done.max(1) as f64 * (of - done.min(of)) as f64;
-        drop(write!(std::io::stderr().lock(), "\r\x1b[K{done} of about {of} runs · {left:.0} s left"));
+        let remaining_secs = self.started_at.elapsed().as_secs_f64() / done.max(1) as f64 * (of - done.min(of)) as f64;
+        drop(write!(std::io::stderr().lock(), "\r\x1b[K{done} of about {of} runs · {remaining_secs:.0} s left"));
     }
 }
 
-/// The table of namespaces, if there are several.
-fn namespaces(result: &SearchResult) -> String {
+/// Formats the table of namespaces, if there are several.
+fn namespaces_text(result: &SearchResult) -> String {
     if result.recommendations.len() < 2 {
         return String::new();
     }
     let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "API", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
     for namespace in &result.recommendations {
-        let median = |summary: Option<LatencySummary>| millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
+        let median = |summary: Option<LatencySummary>| format_millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
         let api = if namespace.serves_etcd_api { "etcd, native" } else { "native" };
         let (name, leader) = (namespace.namespace.clone(), namespace.leader.clone().unwrap_or_else(|| "-".into()));
         table.row([
@@ -250,15 +256,15 @@ fn namespaces(result: &SearchResult) -> String {
     table.text() + "\n"
 }
 
-fn failure(error: SearchError) -> Failure {
+fn search_failure(error: SearchError) -> Failure {
     let exit = if matches!(error, SearchError::Invalid(_)) { Exit::Invalid } else { Exit::Failure };
     Failure::new(exit, error.to_string())
 }
 
-fn cannot(what: &str, file: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format!("cannot {what} {}: {error}", file.display()))
+fn io_failure(action: &str, file: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Failure, format!("cannot {action} {}: {error}", file.display()))
 }
 
-fn millis(ms: f64) -> String {
+fn format_millis(ms: f64) -> String {
     if ms.is_finite() { concur_viz::Unit::Milliseconds.text(ms) } else { "-".into() }
 }

@@ -1,48 +1,45 @@
 //! `concur learn`: writes the lessons of `concur-replay` into a directory.
 
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{Output, Table};
-use crate::serve::decision_making_of;
+use crate::output::{OutputArgs, Table};
+use crate::serve::parse_strategy;
 use clap::Args;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-/// Write guided lessons: pages that play the real protocols step by step
-///
-/// Each strategy gets three lessons: a write, a crash with its recovery, and a contested election or a conflict. Two more pages compare the
-/// strategies and the read levels. Open index.html in a browser; the pages need no server and no network.
+/// Write interactive lessons that replay the real protocols step by step
 #[derive(Debug, Args)]
 pub(crate) struct Learn {
-    /// The strategy, one of those that `concur strategies` lists [default: all]
+    /// Strategy to cover (see `concur strategies`) [default: all]
     strategy: Option<String>,
-    /// The directory for the pages
+    /// Output directory
     #[arg(long, env = "CONCUR_LEARN_DIR", default_value = "learn", value_name = "DIRECTORY")]
     dir: PathBuf,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Learn {
     pub(crate) fn run(self) -> Outcome {
         let strategies = match &self.strategy {
-            Some(name) => vec![decision_making_of(Some(name))?.0],
+            Some(name) => vec![parse_strategy(Some(name))?.0],
             None => concur::registry().to_vec(),
         };
-        std::fs::create_dir_all(&self.dir).map_err(|error| cannot("create", &self.dir, &error))?;
+        std::fs::create_dir_all(&self.dir).map_err(|error| io_failure("create", &self.dir, &error))?;
         let lessons = concur_replay::course(&strategies).map_err(|error| Failure::new(Exit::Failure, error.to_string()))?;
         let (mut table, mut pages) = (Table::new(&["PAGE", "LESSON"]), Vec::new());
         for lesson in &lessons {
             let file = self.dir.join(&lesson.file_name);
-            std::fs::write(&file, &lesson.html).map_err(|error| cannot("write", &file, &error))?;
+            std::fs::write(&file, &lesson.html).map_err(|error| io_failure("write", &file, &error))?;
             table.row([lesson.file_name.clone(), lesson.title.clone()]);
             pages.push(json!({ "file": file.display().to_string(), "title": lesson.title, "summary": lesson.summary }));
         }
         let index = self.dir.join(&lessons[0].file_name);
         let text = format!("{}\nWrote {} pages. Open {} in a browser.\n", table.text(), lessons.len(), index.display());
-        self.output.show(&Value::from(pages), |_| text)
+        self.output.print(&Value::from(pages), |_| text)
     }
 }
 
-fn cannot(action: &str, path: &Path, error: &std::io::Error) -> Failure {
+fn io_failure(action: &str, path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Failure, format!("cannot {action} {}: {error}", path.display()))
 }

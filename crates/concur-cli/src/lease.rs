@@ -1,9 +1,9 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
+use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, parse_seconds};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{Output, Table, readable};
-use crate::reach::{Asked, Link, Reach, client, seconds, wait};
-use crate::store::{lease_id, lease_text};
+use crate::output::{OutputArgs, Table, escape_bytes};
+use crate::store::{format_lease_id, parse_lease_id};
 use clap::{Args, Subcommand};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tonic::Status;
 
-/// Grant, renew and revoke leases: the store deletes a lease's keys when it expires
+/// Manage leases; a lease's keys are deleted when it expires
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lease {
     Grant(Grant),
@@ -25,11 +25,11 @@ pub(crate) enum Lease {
 impl Lease {
     pub(crate) fn run(self) -> Outcome {
         match self {
-            Self::Grant(command) => wait(command.run()),
-            Self::Revoke(command) => wait(command.run()),
-            Self::KeepAlive(command) => wait(command.run()),
-            Self::TimeToLive(command) => wait(command.run()),
-            Self::List(command) => wait(command.run()),
+            Self::Grant(command) => block_on(command.run()),
+            Self::Revoke(command) => block_on(command.run()),
+            Self::KeepAlive(command) => block_on(command.run()),
+            Self::TimeToLive(command) => block_on(command.run()),
+            Self::List(command) => block_on(command.run()),
         }
     }
 }
@@ -37,127 +37,131 @@ impl Lease {
 /// Grant a lease
 #[derive(Debug, Args)]
 pub(crate) struct Grant {
-    /// The time to live, in seconds or with a unit (60, 60s, 2min)
-    #[arg(value_parser = ttl, value_name = "SECONDS")]
+    /// Time to live, in seconds or with a unit (60, 60s, 2min)
+    #[arg(value_parser = parse_ttl, value_name = "SECONDS")]
     seconds: i64,
-    /// The lease's ID [default: chosen by the cluster]
-    #[arg(long, env = "CONCUR_LEASE", value_parser = lease_id, value_name = "ID")]
+    /// Lease ID [default: chosen by the cluster]
+    #[arg(long, env = "CONCUR_LEASE", value_parser = parse_lease_id, value_name = "ID")]
     id: Option<i64>,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-/// Whole seconds, as the store counts them; parts are rounded up.
-fn ttl(text: &str) -> Result<i64, String> {
+/// Parses a TTL, rounding up to whole seconds.
+fn parse_ttl(text: &str) -> Result<i64, String> {
     let whole = text.parse().ok().filter(|seconds| *seconds > 0);
-    let up = || i64::try_from(seconds(text)?.as_millis().div_ceil(1000)).ok().filter(|seconds| *seconds > 0);
-    whole.or_else(up).ok_or_else(|| "write a number of seconds, 1 or more, or a duration such as 60s or 2min".into())
+    let rounded_up = || i64::try_from(parse_seconds(text)?.as_millis().div_ceil(1000)).ok().filter(|seconds| *seconds > 0);
+    whole.or_else(rounded_up).ok_or_else(|| "expected a positive number of seconds, or a duration such as 60s or 2min".into())
 }
 
 impl Grant {
     async fn run(self) -> Outcome {
-        let link = self.reach.connect().await?;
+        let connection = self.reach.connect().await?;
         let grant = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
-        let answer = link.answer(Asked::Write, client!(LeaseClient, link).lease_grant(grant)).await?;
-        let value = json!({ "id": lease_text(answer.id), "seconds": answer.ttl });
-        self.output.show(&value, |_| format!("{}  {} seconds\n", lease_text(answer.id), answer.ttl))
+        let response = connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_grant(grant)).await?;
+        let value = json!({ "id": format_lease_id(response.id), "seconds": response.ttl });
+        self.output.print(&value, |_| format!("{}  {} seconds\n", format_lease_id(response.id), response.ttl))
     }
 }
 
 /// Revoke a lease and delete its keys
 #[derive(Debug, Args)]
 pub(crate) struct Revoke {
-    /// The lease's ID
-    #[arg(value_parser = lease_id)]
+    /// Lease ID
+    #[arg(value_parser = parse_lease_id)]
     id: i64,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Revoke {
     async fn run(self) -> Outcome {
-        let link = self.reach.connect().await?;
-        link.answer(Asked::Write, client!(LeaseClient, link).lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
-        self.output.show(&json!({ "revoked": lease_text(self.id) }), |_| format!("revoked {}\n", lease_text(self.id)))
+        let connection = self.reach.connect().await?;
+        connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
+        self.output.print(&json!({ "revoked": format_lease_id(self.id) }), |_| format!("revoked {}\n", format_lease_id(self.id)))
     }
 }
 
 /// Keep a lease alive until interrupted
 #[derive(Debug, Args)]
 pub(crate) struct KeepAlive {
-    /// The lease's ID
-    #[arg(value_parser = lease_id)]
+    /// Lease ID
+    #[arg(value_parser = parse_lease_id)]
     id: i64,
-    /// Renew it once and exit
+    /// Renew once and exit
     #[arg(long, env = "CONCUR_ONCE")]
     once: bool,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl KeepAlive {
     async fn run(self) -> Outcome {
         loop {
-            let link = self.reach.connect().await?;
-            let seconds = link.answer(Asked::Write, renew(&link, self.id)).await?;
+            let connection = self.reach.connect().await?;
+            let seconds = connection.call(RequestKind::Write, renew(&connection, self.id)).await?;
             if seconds <= 0 {
                 return Err(Failure::new(
                     Exit::Failure,
-                    format!("lease {} does not exist: it expired or was revoked", lease_text(self.id)),
+                    format!("lease {} does not exist: it expired or was revoked", format_lease_id(self.id)),
                 ));
             }
-            let value = json!({ "id": lease_text(self.id), "seconds": seconds });
-            self.output.show_next(&value, |_| format!("{}  {seconds} seconds\n", lease_text(self.id)))?;
+            let value = json!({ "id": format_lease_id(self.id), "seconds": seconds });
+            self.output.print_stream_item(&value, |_| format!("{}  {seconds} seconds\n", format_lease_id(self.id)))?;
             if self.once {
                 return Ok(());
             }
-            let third = Duration::from_secs(u64::try_from(seconds).unwrap_or(1)) / 3;
-            tokio::time::sleep(third).await;
+            let interval = Duration::from_secs(u64::try_from(seconds).unwrap_or(1)) / 3;
+            tokio::time::sleep(interval).await;
         }
     }
 }
 
-/// Renews a lease once; returns its time to live, 0 if it is gone.
-async fn renew(link: &Link, id: i64) -> Result<tonic::Response<i64>, Status> {
-    let asks = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-    let mut answers = client!(LeaseClient, link).lease_keep_alive(asks).await?.into_inner();
-    let answer = answers.message().await?;
-    answer.map(|answer| tonic::Response::new(answer.ttl)).ok_or_else(|| Status::unavailable("the server ended the stream"))
+/// Renews a lease once. Returns its TTL, or 0 if it no longer exists.
+async fn renew(connection: &Connection, id: i64) -> Result<tonic::Response<i64>, Status> {
+    let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
+    let mut responses = client!(LeaseClient, connection).lease_keep_alive(requests).await?.into_inner();
+    let response = responses.message().await?;
+    response.map(|response| tonic::Response::new(response.ttl)).ok_or_else(|| Status::unavailable("the server closed the stream"))
 }
 
 /// Show the remaining time of a lease
 #[derive(Debug, Args)]
 pub(crate) struct TimeToLive {
-    /// The lease's ID
-    #[arg(value_parser = lease_id)]
+    /// Lease ID
+    #[arg(value_parser = parse_lease_id)]
     id: i64,
-    /// List the lease's keys too
+    /// Also list the attached keys
     #[arg(long, env = "CONCUR_KEYS")]
     keys: bool,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl TimeToLive {
     async fn run(self) -> Outcome {
-        let link = self.reach.connect().await?;
-        let ask = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
-        let answer = link.answer(Asked::Read, client!(LeaseClient, link).lease_time_to_live(ask)).await?;
-        if answer.ttl < 0 {
-            return Err(Failure::new(Exit::Failure, format!("lease {} does not exist: it expired or was revoked", lease_text(self.id))));
+        let connection = self.reach.connect().await?;
+        let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
+        let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_time_to_live(request)).await?;
+        if response.ttl < 0 {
+            return Err(Failure::new(
+                Exit::Failure,
+                format!("lease {} does not exist: it expired or was revoked", format_lease_id(self.id)),
+            ));
         }
-        let keys: Vec<String> = answer.keys.iter().map(|key| readable(key)).collect();
-        let value = json!({ "id": lease_text(self.id), "seconds": answer.ttl, "granted_seconds": answer.granted_ttl, "keys": keys });
-        self.output.show(&value, |_| {
-            let mut text = format!("{}  {} of {} seconds\n", lease_text(self.id), answer.ttl, answer.granted_ttl);
+        let keys: Vec<String> = response.keys.iter().map(|key| escape_bytes(key)).collect();
+        let value =
+            json!({ "id": format_lease_id(self.id), "seconds": response.ttl, "granted_seconds": response.granted_ttl, "keys": keys });
+        self.output.print(&value, |_| {
+            let mut text = format!("{}  {} of {} seconds\n", format_lease_id(self.id), response.ttl, response.granted_ttl);
             keys.iter().for_each(|key| text.extend([key, "\n"]));
             text
         })
@@ -168,18 +172,18 @@ impl TimeToLive {
 #[derive(Debug, Args)]
 pub(crate) struct List {
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl List {
     async fn run(self) -> Outcome {
-        let link = self.reach.connect().await?;
-        let answer = link.answer(Asked::Read, client!(LeaseClient, link).lease_leases(pb::LeaseLeasesRequest {})).await?;
-        let ids: Vec<String> = answer.leases.iter().map(|lease| lease_text(lease.id)).collect();
+        let connection = self.reach.connect().await?;
+        let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_leases(pb::LeaseLeasesRequest {})).await?;
+        let ids: Vec<String> = response.leases.iter().map(|lease| format_lease_id(lease.id)).collect();
         let value = Value::Array(ids.iter().map(|id| json!({ "id": id })).collect());
-        self.output.show(&value, |_| {
+        self.output.print(&value, |_| {
             let mut table = Table::new(&["LEASE"]);
             ids.into_iter().for_each(|id| table.row([id]));
             table.text()
@@ -192,12 +196,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lease_times_may_have_a_unit() {
+    fn ttl_accepts_units() {
         for (text, seconds) in [("60", 60), ("60s", 60), ("2 min", 120), ("1500ms", 2)] {
-            assert_eq!(ttl(text), Ok(seconds), "{text}");
+            assert_eq!(parse_ttl(text), Ok(seconds), "{text}");
         }
         for text in ["0", "-1", "", "0s", "soon"] {
-            assert!(ttl(text).is_err(), "{text}");
+            assert!(parse_ttl(text).is_err(), "{text}");
         }
     }
 }

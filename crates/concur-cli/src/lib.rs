@@ -1,17 +1,21 @@
-//! The programs `concur` and `etcd`. The second starts a node with etcd's flags.
+//! The `concur` and `etcd` binaries. `etcd` starts a node from etcd's flags.
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 //!
-//! There is one tree of commands, with a module for each family. A command prints its data on standard output, in the form that `-o` chooses, and
-//! everything else on standard error, and ends with one of the codes of `exit::Exit`. A flag's value comes from the command
-//! line, else from its `CONCUR_*` variable, else from its default.
+//! Each family of subcommands has its own module. A command prints data to standard output, in the format that `-o` selects, and messages
+//! to standard error. It exits with one of the codes in `exit::Exit`. A flag's value comes from the command line, then its `CONCUR_*`
+//! variable, then its default.
 //!
-//! What is not here: the work itself. The commands ask and print; the libraries do the rest.
+//! The commands only parse arguments, send requests and print results; the libraries do the work.
 
 mod check;
 mod cluster;
 mod config;
+mod connection;
+mod csv_table;
 mod demo;
+#[cfg(test)]
+mod docs_tests;
 mod etcd;
 mod exit;
 mod import;
@@ -21,18 +25,14 @@ mod learn;
 mod lease;
 mod logs;
 mod maintenance;
-#[cfg(test)]
-mod manual;
 mod member;
 mod output;
-mod reach;
 mod serve;
 mod shell;
 mod snapshot;
 mod store;
 mod strategies;
-mod table;
-mod text;
+mod text_file;
 mod txn;
 mod version;
 mod watch;
@@ -41,19 +41,19 @@ use clap::{CommandFactory, Parser, Subcommand};
 use exit::{Exit, Outcome};
 use std::process::ExitCode;
 
-/// The simulator and the server both make and drop small things all the time.
+/// Both the simulator and the server make many small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Run and use replicated systems, with the consensus protocol that fits.
+/// Run and operate replicated systems with a choice of consensus protocols.
 #[derive(Debug, Parser)]
 #[command(name = "concur", version = version::VERSION, propagate_version = true, after_help = EXIT_CODES)]
-pub(crate) struct Program {
+pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 unreachable or unknown, 3 invalid input, 4 no quorum, 5 unhealthy, 64 wrong usage.\n\
+const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 unreachable or outcome unknown, 3 invalid input, 4 no quorum, 5 unhealthy, 64 usage error.\n\
                           Each flag can also be set by its CONCUR_* variable; the command line takes precedence.";
 
 #[derive(Debug, Subcommand)]
@@ -88,7 +88,7 @@ enum Command {
     Import(import::Import),
     #[command(subcommand)]
     Config(config::Config),
-    /// Put load on a cluster, Concur's or etcd's, and measure it
+    /// Benchmark a Concur or etcd cluster
     Bench(Box<concur_bench::BenchArgs>),
     Lab(lab::Lab),
     Viz(lab::Viz),
@@ -123,24 +123,24 @@ impl Command {
             Self::Snapshot(command) => command.run(),
             Self::Recover(command) => command.run(),
             Self::Import(command) => command.run(),
-            Self::Config(command) => command.run(&Program::command()),
-            Self::Bench(args) => exit::done(concur_bench::run(*args)),
+            Self::Config(command) => command.run(&Cli::command()),
+            Self::Bench(args) => exit::from_exit_code(concur_bench::run(*args)),
             Self::Lab(command) => command.run(),
             Self::Viz(command) => command.run(),
             Self::Check(command) => command.run(),
             Self::Learn(command) => command.run(),
-            Self::Completions(command) => command.run(Program::command()),
-            Self::Man(command) => command.run(Program::command()),
+            Self::Completions(command) => command.run(Cli::command()),
+            Self::Man(command) => command.run(Cli::command()),
         }
     }
 }
 
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
-    match Program::try_parse() {
-        Ok(program) => program.command.run().map_or_else(|failure| failure.report(), |()| Exit::Ok.code()),
+    match Cli::try_parse() {
+        Ok(cli) => cli.command.run().map_or_else(|failure| failure.report(), |()| Exit::Ok.code()),
         Err(message) => {
-            // Help and versions are asked for; the rest is wrong usage.
+            // clap reports --help and --version as errors too, but prints them to standard output.
             let exit = if message.use_stderr() { Exit::Usage } else { Exit::Ok };
             drop(message.print());
             exit.code()
@@ -158,27 +158,27 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    fn without_variable(command: &clap::Command, path: &str, found: &mut Vec<String>) {
+    fn collect_flags_without_variable(command: &clap::Command, path: &str, missing: &mut Vec<String>) {
         let path = format!("{path} {}", command.get_name());
         for argument in command.get_arguments() {
             let is_flag = argument.get_long().is_some_and(|long| !["help", "version"].contains(&long));
-            let named = argument.get_env().is_some_and(|name| name.to_string_lossy().starts_with("CONCUR_"));
-            if is_flag && !named {
-                found.push(format!("{path} --{}", argument.get_id()));
+            let has_variable = argument.get_env().is_some_and(|name| name.to_string_lossy().starts_with("CONCUR_"));
+            if is_flag && !has_variable {
+                missing.push(format!("{path} --{}", argument.get_id()));
             }
         }
-        command.get_subcommands().for_each(|command| without_variable(command, &path, found));
+        command.get_subcommands().for_each(|command| collect_flags_without_variable(command, &path, missing));
     }
 
     #[test]
     fn every_flag_has_a_variable() {
-        let mut found = Vec::new();
-        without_variable(&Program::command(), "", &mut found);
-        assert!(found.is_empty(), "{found:?}");
+        let mut missing = Vec::new();
+        collect_flags_without_variable(&Cli::command(), "", &mut missing);
+        assert!(missing.is_empty(), "{missing:?}");
     }
 
     #[test]
-    fn the_tree_of_commands_is_sound() {
-        Program::command().debug_assert();
+    fn command_tree_is_valid() {
+        Cli::command().debug_assert();
     }
 }

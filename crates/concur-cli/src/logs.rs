@@ -1,35 +1,35 @@
-//! The filter of a node's logs, `CONCUR_LOG`, looked at before the node starts.
+//! Validates the log filter, `CONCUR_LOG`, before a node starts.
 //!
-//! The library that applies it takes any word for a part of the program, so that `CONCUR_LOG=debgu` would silence everything.
+//! `EnvFilter` treats any unknown word as a target, so `CONCUR_LOG=debgu` would otherwise silence all logs.
 
 use crate::exit::{Exit, Failure, Outcome};
 use tracing_subscriber::EnvFilter;
 
 const VARIABLE: &str = "CONCUR_LOG";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// Libraries that log too. One's name alone asks for everything that it says.
+/// Dependencies that also log. A bare target name enables all of that target's levels.
 const LIBRARIES: [&str; 8] = ["h2", "hyper", "hyper_util", "mio", "rustls", "tokio", "tonic", "tower"];
 
-/// Refuses a filter that cannot be meant so.
+/// Rejects a filter that is almost certainly a mistake.
 pub(crate) fn check() -> Outcome {
     let Some(filter) = std::env::var_os(VARIABLE) else { return Ok(()) };
-    wrong(&filter.to_string_lossy()).map_or(Ok(()), |why| {
-        let next = "Write a level (off, error, warn, info, debug, trace), or TARGET=LEVEL, separated by commas";
-        Err(Failure::new(Exit::Invalid, format!("{VARIABLE}={}: {why}. {next}", filter.to_string_lossy())))
+    filter_error(&filter.to_string_lossy()).map_or(Ok(()), |reason| {
+        let hint = "Expected a comma-separated list of levels (off, error, warn, info, debug, trace) or TARGET=LEVEL";
+        Err(Failure::new(Exit::Invalid, format!("{VARIABLE}={}: {reason}. {hint}", filter.to_string_lossy())))
     })
 }
 
-/// The filter. A level alone is the node's: at `debug` its libraries would tell of every frame of every connection. The node says
-/// nothing at `trace`, and a release build leaves out what libraries say there.
+/// Builds the filter. A bare level applies only to the node, because at `debug` its dependencies log every frame of every connection. The
+/// node logs nothing at `trace`, and release builds compile out the dependencies' `trace` events.
 pub(crate) fn filter() -> EnvFilter {
-    let asked = std::env::var(VARIABLE).ok().filter(|filter| !filter.trim().is_empty()).unwrap_or_else(|| "info".into());
+    let requested = std::env::var(VARIABLE).ok().filter(|filter| !filter.trim().is_empty()).unwrap_or_else(|| "info".into());
     let libraries = LIBRARIES.map(|library| format!(",{library}=info")).concat();
-    let is_verbose = ["debug", "trace"].contains(&asked.trim().to_lowercase().as_str());
-    EnvFilter::new(if is_verbose { format!("debug{libraries}") } else { asked })
+    let is_verbose = ["debug", "trace"].contains(&requested.trim().to_lowercase().as_str());
+    EnvFilter::new(if is_verbose { format!("debug{libraries}") } else { requested })
 }
 
-/// What is wrong with a filter.
-fn wrong(filter: &str) -> Option<String> {
+/// Returns the problem with a filter, if any.
+fn filter_error(filter: &str) -> Option<String> {
     if let Err(error) = EnvFilter::builder().parse(filter) {
         return Some(error.to_string());
     }
@@ -47,12 +47,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_filters_that_silence_everything_are_refused() {
+    fn filters_that_silence_everything_are_rejected() {
         for good in ["", "debug", "INFO", "info,concur_server=debug", "concur_server", "hyper=warn,info", "warn,h2", "3"] {
-            assert_eq!(wrong(good), None, "{good}");
+            assert_eq!(filter_error(good), None, "{good}");
         }
         for bad in ["debgu", "warning", "info,verbose", "concur=loud"] {
-            assert!(wrong(bad).is_some(), "{bad}");
+            assert!(filter_error(bad).is_some(), "{bad}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The `concur` program. Under the name `etcd`, by a link say, it starts a node as etcd is started.
+//! The `concur` binary. When invoked as `etcd`, for example through a symbolic link, it accepts etcd's command line.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,9 +1,9 @@
-//! `concur compact` and `concur alarm`: making room in a namespace that has reached its quota.
+//! `concur compact` and `concur alarm`: reclaim space in a namespace that has reached its quota.
 
+use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
 use crate::exit::Outcome;
-use crate::output::Output;
-use crate::reach::{Asked, Link, Reach, client, wait};
-use crate::store::{Namespaced, Store};
+use crate::output::OutputArgs;
+use crate::store::{NamespaceArgs, Store};
 use clap::{Args, Subcommand};
 use concur_client::kv::AlarmKind;
 use concur_proto::etcdserverpb as pb;
@@ -12,44 +12,44 @@ use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde_json::json;
 
-/// Drop old versions and deleted keys, which count towards the quota
+/// Discard old versions and deleted keys, which count towards the quota
 #[derive(Debug, Args)]
 pub(crate) struct Compact {
-    /// The oldest revision to keep [default: the current one]
+    /// Oldest revision to keep [default: the current revision]
     #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
     #[command(flatten)]
-    target: Target,
+    target: MaintenanceArgs,
 }
 
 /// List and disarm the alarms of a namespace
 #[derive(Debug, Subcommand)]
 pub(crate) enum Alarm {
-    /// List the armed alarms
-    List(Target),
+    /// List the active alarms
+    List(MaintenanceArgs),
     /// Disarm all alarms, so that writes are accepted again
-    Disarm(Target),
+    Disarm(MaintenanceArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Target {
+pub(crate) struct MaintenanceArgs {
     #[command(flatten)]
-    namespaced: Namespaced,
+    namespaced: NamespaceArgs,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Compact {
     pub(crate) fn run(self) -> Outcome {
-        let Target { namespaced, reach, output } = self.target;
-        wait(async {
-            let revision = match Store::open(&reach, &namespaced).await? {
+        let MaintenanceArgs { namespaced, reach: connect_args, output } = self.target;
+        block_on(async {
+            let revision = match Store::open(&connect_args, &namespaced).await? {
                 Store::Native(native) => native.compact(self.revision).await?,
-                Store::Etcd(link) => Some(compact(&link, self.revision).await?),
+                Store::Etcd(connection) => Some(compact(&connection, self.revision).await?),
             };
-            output.show(&json!({ "compacted": revision }), |_| match revision {
+            output.print(&json!({ "compacted": revision }), |_| match revision {
                 Some(revision) => format!("compacted to revision {revision}\n"),
                 None => "dropped the records of deleted keys\n".into(),
             })
@@ -57,42 +57,43 @@ impl Compact {
     }
 }
 
-async fn compact(link: &Link, revision: Option<i64>) -> Outcome<i64> {
+async fn compact(connection: &Connection, revision: Option<i64>) -> Outcome<i64> {
     let target = match revision {
         Some(revision) => revision,
-        None => alarm(link, pb::AlarmRequest::default()).await?.header.map_or(0, |header| header.revision),
+        None => send_alarm_request(connection, pb::AlarmRequest::default()).await?.header.map_or(0, |header| header.revision),
     };
-    let mut kv = client!(KvClient, link);
+    let mut kv = client!(KvClient, connection);
     let compaction = async {
         match kv.compact(pb::CompactionRequest { revision: target, physical: false }).await {
             // The current revision is out of range only if it is compacted already.
             Err(status) if revision.is_none() && status.code() == tonic::Code::OutOfRange => Ok(tonic::Response::new(Default::default())),
-            answer => answer,
+            result => result,
         }
     };
-    link.answer(Asked::Write, compaction).await.map(|_| target)
+    connection.call(RequestKind::Write, compaction).await.map(|_| target)
 }
 
 impl Alarm {
     pub(crate) fn run(self) -> Outcome {
-        let disarms = matches!(self, Self::Disarm(_));
+        let is_disarm = matches!(self, Self::Disarm(_));
         let (Self::List(target) | Self::Disarm(target)) = self;
-        wait(async {
+        block_on(async {
             let mut names = Vec::new();
             match Store::open(&target.reach, &target.namespaced).await? {
                 Store::Native(native) => {
                     for armed in native.alarms().await? {
-                        if disarms {
+                        if is_disarm {
                             native.disarm(armed).await?;
                         }
                         names.push(if armed.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" });
                     }
                 }
-                Store::Etcd(link) => {
-                    for armed in alarm(&link, pb::AlarmRequest::default()).await?.alarms {
-                        if disarms {
+                Store::Etcd(connection) => {
+                    for armed in send_alarm_request(&connection, pb::AlarmRequest::default()).await?.alarms {
+                        if is_disarm {
                             let action = AlarmAction::Deactivate as i32;
-                            alarm(&link, pb::AlarmRequest { action, member_id: armed.member_id, alarm: armed.alarm }).await?;
+                            send_alarm_request(&connection, pb::AlarmRequest { action, member_id: armed.member_id, alarm: armed.alarm })
+                                .await?;
                         }
                         names.push(armed.alarm().as_str_name());
                     }
@@ -100,8 +101,8 @@ impl Alarm {
             }
             names.sort_unstable();
             names.dedup();
-            let state = if disarms { "disarmed" } else { "armed" };
-            target.output.show(&json!({ state: names }), |_| match names.is_empty() {
+            let state = if is_disarm { "disarmed" } else { "armed" };
+            target.output.print(&json!({ state: names }), |_| match names.is_empty() {
                 true => "no alarm is armed\n".into(),
                 false => names.iter().map(|name| format!("{name} is {state}\n")).collect(),
             })
@@ -109,7 +110,7 @@ impl Alarm {
     }
 }
 
-async fn alarm(link: &Link, request: pb::AlarmRequest) -> Outcome<pb::AlarmResponse> {
-    let asked = if request.action == AlarmAction::Get as i32 { Asked::Read } else { Asked::Write };
-    link.answer(asked, client!(MaintenanceClient, link).alarm(request)).await
+async fn send_alarm_request(connection: &Connection, request: pb::AlarmRequest) -> Outcome<pb::AlarmResponse> {
+    let kind = if request.action == AlarmAction::Get as i32 { RequestKind::Read } else { RequestKind::Write };
+    connection.call(kind, client!(MaintenanceClient, connection).alarm(request)).await
 }

@@ -1,212 +1,215 @@
-//! `concur member …` and `concur strategy switch`: reconfigurations while clients run.
+//! `concur member …` and `concur strategy switch`: online reconfiguration.
 //!
-//! The command sends the change to the member that it reaches, which proposes a reconfiguration entry. The entry ends one epoch and begins the
-//! next. The command prints the new epoch, and how long that member paused between the two. A new member is a learner at first. The voters
-//! promote it in a second epoch once it has caught up, and the command waits for that.
+//! The command sends the change to a member, which proposes a reconfiguration entry. The entry ends one epoch and begins the next. The
+//! command prints the new epoch, and how long that member paused between the two. A new member starts as a learner. The voters promote it
+//! in a second epoch once it has caught up, and the command waits for that.
 //!
-//! Each namespace has its own members. Without `--namespace`, a command about a member covers several of them (`coverage.rs`).
+//! Each namespace has its own members. Without `--namespace`, a membership command applies to several namespaces (`scope.rs`).
 
-mod coverage;
+mod scope;
 
-use crate::exit::{Exit, Failure, Outcome, Tone, say};
-use crate::output::Output;
-use crate::reach::{Asked, Link, Reach, client, duration, endpoint, wait};
+use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, endpoint, parse_timeout};
+use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::output::OutputArgs;
 use clap::{Args, Subcommand};
 use concur_core::Wire;
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome as Decided, Role};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ChangeRequest, GroupStatus, StatusRequest};
-use coverage::{Coverage, Step};
+use scope::{ChangeScope, Step};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The interval at which a member is asked for its status.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// Tenths of the timeout that the server gets, so that it answers before the client gives up.
-const SERVERS_SHARE: u32 = 9;
+/// The interval between status requests while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The server's deadline, in tenths of the client's timeout, so that the server responds before the client gives up.
+const SERVER_TIMEOUT_TENTHS: u32 = 9;
 
-/// Add, remove and change members, while clients run
+/// Add, remove and update members of a running cluster
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
-    /// Add a member; it votes once it has caught up
+    /// Add a member; it becomes a voter once it has caught up
     Add(Add),
     /// Remove a member
     Remove(Remove),
-    /// Replace a member by a new one; without a new name, rebuild a member whose disk is lost or damaged
+    /// Replace a member with a new one; without a new name, rebuild a member whose disk is lost or damaged
     Replace(Replace),
     /// Promote a learner (observer) to a voter
     Promote(Promote),
-    /// Set the weight of a member's vote
+    /// Set a member's voting weight
     Weigh(Weigh),
-    /// Transfer the leadership to a member
+    /// Transfer leadership to a member
     MoveLeader(MoveLeader),
-    /// Change the addresses of a member
+    /// Update a member's addresses
     Move(Move),
 }
 
 /// Change the strategy (consensus protocol) of a cluster
 #[derive(Debug, Subcommand)]
 pub(crate) enum Strategy {
-    /// Switch to another strategy, while clients run
+    /// Switch a running cluster to another strategy
     Switch(Switch),
 }
 
-/// The flags of every change.
+/// The flags shared by all reconfiguration commands.
 #[derive(Debug, Args)]
-struct Common {
-    /// Change only this namespace [default: all of the member's; `default` for weights, leaders and strategies]
+struct ChangeArgs {
+    /// Change only this namespace [default: all of the member's namespaces; `default` for weights, leaders and strategies]
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-/// Whether to wait until a new member votes.
+/// The flags that control waiting for a new member's promotion.
 #[derive(Debug, Args)]
-struct Waiting {
-    /// Wait until the new member votes
+struct WaitArgs {
+    /// Wait until the new member is a voter
     #[arg(long, env = "CONCUR_WAIT", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     wait: bool,
-    /// How long to wait for that, in seconds or with a unit [default: no limit]
-    #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = duration, value_name = "DURATION")]
+    /// Maximum time to wait, in seconds or with a unit [default: no limit]
+    #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, value_name = "DURATION")]
     wait_time: Option<Duration>,
 }
 
 /// The client address and the region of a new member.
 #[derive(Debug, Args)]
-struct Where {
-    /// Its client address
+struct PlacementArgs {
+    /// Client URL of the new member
     #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = endpoint, value_name = "URL")]
     client_url: Option<String>,
-    /// Its region
+    /// Region of the new member
     #[arg(long, env = "CONCUR_REGION", default_value = "", hide_default_value = true, value_name = "REGION")]
     region: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Add {
-    /// Its name
+    /// Name of the new member
     name: String,
-    /// Its peer address
+    /// Peer URL of the new member
     #[arg(value_parser = endpoint)]
     peer_url: String,
     #[command(flatten)]
-    place: Where,
-    /// Add it as a learner (observer), which has no vote
+    place: PlacementArgs,
+    /// Add the member as a non-voting learner (observer)
     #[arg(long, env = "CONCUR_OBSERVER")]
     observer: bool,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitArgs,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// The member's name
+    /// Member name
     name: String,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Replace {
-    /// The member to replace or rebuild
+    /// Member to replace or rebuild
     name: String,
-    /// The new member's name
+    /// Name of the new member
     #[arg(requires = "peer_url")]
     new_name: Option<String>,
-    /// The new member's peer address
+    /// Peer URL of the new member
     #[arg(value_parser = endpoint)]
     peer_url: Option<String>,
     #[command(flatten)]
-    place: Where,
+    place: PlacementArgs,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitArgs,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Promote {
-    /// The member's name
+    /// Member name
     name: String,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Weigh {
-    /// The member's name
+    /// Member name
     name: String,
-    /// The weight of its vote; members have 1 by default
+    /// Voting weight; members start with weight 1
     weight: u64,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveLeader {
-    /// The new leader's name
+    /// Name of the new leader
     name: String,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Move {
-    /// The member's name
+    /// Member name
     name: String,
-    /// Its peer address
+    /// New peer URL
     #[arg(value_parser = endpoint)]
     peer_url: String,
-    /// Its client address [default: unchanged]
+    /// New client URL [default: unchanged]
     #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = endpoint, value_name = "URL")]
     client_url: Option<String>,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Switch {
-    /// The strategy, one of those that `concur strategies` lists
+    /// Strategy to switch to (see `concur strategies`)
     name: String,
     #[command(flatten)]
-    common: Common,
+    common: ChangeArgs,
 }
 
 impl Member {
     pub(crate) fn run(self) -> Outcome {
         match self {
             Self::Add(add) => add.run(),
-            Self::Remove(Remove { name, common }) => common.change(
-                Coverage::Removal(&name),
-                |now| Ok(Change::Remove { id: now.find(&name)?.id }),
+            Self::Remove(Remove { name, common }) => common.apply_change(
+                ChangeScope::Removal(&name),
+                |view| Ok(Change::Remove { id: view.find(&name)?.id }),
                 format!("{name} is removed"),
                 None,
             ),
             Self::Replace(replace) => replace.run(),
             Self::Promote(Promote { name, common }) => {
-                let change = |now: &Now| Ok(Change::Promote { id: now.find(&name)?.id, incarnation: 0 });
-                common.change(Coverage::Learner(&name), change, format!("{name} votes"), None)
+                let change = |view: &GroupView| Ok(Change::Promote { id: view.find(&name)?.id, incarnation: 0 });
+                common.apply_change(ChangeScope::Learner(&name), change, format!("{name} votes"), None)
             }
             Self::Weigh(Weigh { name, weight, common }) => {
-                let change = |now: &Now| Ok(Change::Weigh { id: now.find(&name)?.id, weight });
-                common.change(Coverage::One, change, format!("the vote of {name} has the weight {weight}"), None)
+                let change = |view: &GroupView| Ok(Change::Weigh { id: view.find(&name)?.id, weight });
+                common.apply_change(ChangeScope::DefaultOnly, change, format!("the vote of {name} has the weight {weight}"), None)
             }
-            Self::MoveLeader(MoveLeader { name, common }) => {
-                common.change(Coverage::One, |now| Ok(Change::Lead { id: now.find(&name)?.id }), format!("{name} leads"), None)
-            }
+            Self::MoveLeader(MoveLeader { name, common }) => common.apply_change(
+                ChangeScope::DefaultOnly,
+                |view| Ok(Change::Lead { id: view.find(&name)?.id }),
+                format!("{name} leads"),
+                None,
+            ),
             Self::Move(Move { name, peer_url, client_url, common }) => {
-                let done = format!("{name} is reached at {peer_url}");
-                let change = |now: &Now| {
-                    let member = now.find(&name)?;
+                let summary = format!("{name} is reached at {peer_url}");
+                let change = |view: &GroupView| {
+                    let member = view.find(&name)?;
                     let client = client_url.clone().unwrap_or_else(|| member.client.clone());
                     Ok(Change::Move { id: member.id, peer: peer_url.clone(), client })
                 };
-                common.change(Coverage::Member(&name), change, done, None)
+                common.apply_change(ChangeScope::Member(&name), change, summary, None)
             }
         }
     }
@@ -216,10 +219,10 @@ impl Strategy {
     pub(crate) fn run(self) -> Outcome {
         match self {
             Self::Switch(Switch { name, common }) => {
-                // The cluster may know strategies that this program does not.
+                // The cluster may support strategies that this binary does not know.
                 let name = crate::strategies::find(&name).map_or(name, |strategy| strategy.traits.name.to_owned());
-                let done = format!("the strategy is {name}");
-                common.change(Coverage::One, |_| Ok(Change::Switch { strategy: name.clone() }), done, None)
+                let summary = format!("the strategy is {name}");
+                common.apply_change(ChangeScope::DefaultOnly, |_| Ok(Change::Switch { strategy: name.clone() }), summary, None)
             }
         }
     }
@@ -229,14 +232,14 @@ impl Add {
     fn run(self) -> Outcome {
         let Self { name, peer_url, place, observer, waiting, common } = self;
         let newcomer = place.newcomer(&name, peer_url);
-        let awaited = (waiting.wait && !observer).then(|| Awaited { name: name.clone(), gone: None, time_max: waiting.wait_time });
-        let change = |_: &Now| Ok(Change::Add { newcomer: newcomer.clone(), votes: !observer });
-        let done = match (observer, awaited.is_some()) {
+        let pending = (waiting.wait && !observer).then(|| PendingVoter { name: name.clone(), replaces: None, timeout: waiting.wait_time });
+        let change = |_: &GroupView| Ok(Change::Add { newcomer: newcomer.clone(), votes: !observer });
+        let summary = match (observer, pending.is_some()) {
             (true, _) => format!("{name} is a learner (observer)"),
             (false, true) => format!("{name} votes"),
             (false, false) => format!("{name} is a member, and votes once it has caught up"),
         };
-        common.change(Coverage::Addition { newcomer: &newcomer, votes: !observer }, change, done, awaited)
+        common.apply_change(ChangeScope::Addition { newcomer: &newcomer, votes: !observer }, change, summary, pending)
     }
 }
 
@@ -244,49 +247,49 @@ impl Replace {
     fn run(self) -> Outcome {
         let Self { name, new_name, peer_url, place, waiting, common } = self;
         let newcomer = new_name.zip(peer_url).map(|(new_name, peer_url)| place.newcomer(&new_name, peer_url));
-        let who = newcomer.as_ref().map_or(&name, |newcomer| &newcomer.name).clone();
-        let gone = newcomer.is_some().then(|| name.clone());
-        let done = match (&gone, waiting.wait) {
-            (Some(_), true) => format!("{who} has replaced {name}"),
-            (Some(_), false) => format!("{who} is a member, and replaces {name} once it has caught up"),
+        let voter_name = newcomer.as_ref().map_or(&name, |newcomer| &newcomer.name).clone();
+        let replaced = newcomer.is_some().then(|| name.clone());
+        let summary = match (&replaced, waiting.wait) {
+            (Some(_), true) => format!("{voter_name} has replaced {name}"),
+            (Some(_), false) => format!("{voter_name} is a member, and replaces {name} once it has caught up"),
             (None, true) => format!("{name} is rebuilt and votes"),
             (None, false) => format!("{name} votes again once it is rebuilt"),
         };
-        let awaited = waiting.wait.then_some(Awaited { name: who, gone, time_max: waiting.wait_time });
-        let change = |now: &Now| {
-            let id = now.find(&name)?.id;
+        let pending = waiting.wait.then_some(PendingVoter { name: voter_name, replaces: replaced, timeout: waiting.wait_time });
+        let change = |view: &GroupView| {
+            let id = view.find(&name)?.id;
             Ok(match newcomer.clone() {
                 Some(newcomer) => Change::Replace { id, newcomer },
                 None => Change::Rebuild { id },
             })
         };
-        let coverage = newcomer.as_ref().map_or(Coverage::Member(&name), |newcomer| Coverage::Replacement(&name, newcomer));
-        common.change(coverage, change, done, awaited)
+        let coverage = newcomer.as_ref().map_or(ChangeScope::Member(&name), |newcomer| ChangeScope::Replacement(&name, newcomer));
+        common.apply_change(coverage, change, summary, pending)
     }
 }
 
-impl Where {
+impl PlacementArgs {
     fn newcomer(self, name: &str, peer: String) -> Newcomer {
         Newcomer { name: name.into(), peer, client: self.client_url.unwrap_or_default(), region: self.region }
     }
 }
 
 /// A new member that will vote once it has caught up.
-struct Awaited {
+struct PendingVoter {
     name: String,
-    /// The member that it replaces, which is removed by then.
-    gone: Option<String>,
-    time_max: Option<Duration>,
+    /// The member that it replaces, which must be removed before the wait ends.
+    replaces: Option<String>,
+    timeout: Option<Duration>,
 }
 
-/// The status of a group, from one member.
-struct Now {
+/// A group's status and configuration, as reported by one member.
+struct GroupView {
     group: GroupStatus,
     configuration: Configuration,
 }
 
-impl Now {
-    fn of(group: GroupStatus) -> Outcome<Self> {
+impl GroupView {
+    fn new(group: GroupStatus) -> Outcome<Self> {
         let configuration = Configuration::from_bytes(&group.configuration);
         let configuration =
             configuration.map_err(|_| Failure::new(Exit::Failure, "the member does not report its membership: upgrade it"))?;
@@ -296,262 +299,276 @@ impl Now {
     fn find(&self, name: &str) -> Outcome<&concur_peers::Member> {
         let by_id = || {
             let status = self.group.members.iter().find(|member| format!("{:x}", member.node) == name)?;
-            self.configuration.named(&status.name)
+            self.configuration.member_by_name(&status.name)
         };
         let by_address = || self.configuration.members.iter().find(|member| member.peer == name);
         self.configuration
-            .named(name)
+            .member_by_name(name)
             .or_else(by_id)
             .or_else(by_address)
-            .ok_or_else(|| refused(&ChangeError::NoMember { who: name.into() }))
+            .ok_or_else(|| change_failure(&ChangeError::NoMember { who: name.into() }))
     }
 
-    /// How long this member paused before the epoch, if it has reached it.
+    /// Returns how long this member paused before `epoch`, if it has reached that epoch.
     fn pause(&self, epoch: u64) -> Option<Duration> {
-        let there = self.group.epoch >= epoch && self.group.role != "sealed";
-        there.then(|| Duration::from_micros(self.group.passage_us))
+        let has_reached = self.group.epoch >= epoch && self.group.role != "sealed";
+        has_reached.then(|| Duration::from_micros(self.group.passage_us))
     }
 
     /// Whether another change has removed the member or made it a learner.
-    fn gave_up(&self, name: &str) -> bool {
-        self.configuration.named(name).is_none_or(|member| member.role == Role::Observer)
+    fn is_abandoned(&self, name: &str) -> bool {
+        self.configuration.member_by_name(name).is_none_or(|member| member.role == Role::Observer)
     }
 
-    fn is_done(&self, awaited: &Awaited) -> bool {
-        let votes = self.configuration.named(&awaited.name).is_some_and(|member| member.role == Role::Voter);
-        votes && awaited.gone.as_ref().is_none_or(|gone| self.configuration.named(gone).is_none())
+    fn is_promoted(&self, pending: &PendingVoter) -> bool {
+        let votes = self.configuration.member_by_name(&pending.name).is_some_and(|member| member.role == Role::Voter);
+        votes && pending.replaces.as_ref().is_none_or(|replaced| self.configuration.member_by_name(replaced).is_none())
     }
 }
 
-/// One namespace, and the members to ask about it.
+/// A namespace, and the members to contact for it.
 struct Target {
     namespace: String,
-    reach: Reach,
+    connect_args: ConnectArgs,
 }
 
 /// The result of a change in one namespace.
-struct Changed {
+struct ChangeResult {
     target: Target,
-    link: Link,
-    decided: Configuration,
+    connection: Connection,
+    configuration: Configuration,
     pause: Option<Duration>,
 }
 
-impl Common {
+impl ChangeArgs {
     /// Proposes a change in every namespace that it covers, and prints the results.
-    fn change(self, coverage: Coverage<'_>, change: impl Fn(&Now) -> Outcome<Change>, done: String, awaited: Option<Awaited>) -> Outcome {
-        wait(async move {
+    fn apply_change(
+        self,
+        coverage: ChangeScope<'_>,
+        change: impl Fn(&GroupView) -> Outcome<Change>,
+        summary: String,
+        pending: Option<PendingVoter>,
+    ) -> Outcome {
+        block_on(async move {
             let steps = match self.namespace.as_str() {
                 "" => coverage.plan(&self.reach, &change).await?,
                 namespace => {
-                    let target = Target { namespace: namespace.into(), reach: self.reach.clone() };
+                    let target = Target { namespace: namespace.into(), connect_args: self.reach.clone() };
                     // A script may follow a command without `--namespace` by one for each further namespace.
-                    let is_made = namespace != "default" && coverage.is_made(&target.participant().await?.1);
-                    vec![(target, if is_made { Step::Await } else { Step::Propose })]
+                    let is_applied = namespace != "default" && coverage.is_applied(&target.connect_to_voter().await?.1);
+                    vec![(target, if is_applied { Step::Await } else { Step::Propose })]
                 }
             };
-            // All changes come before any waiting: a node joins only once no namespace counts on its old disk.
-            let mut all: Vec<Changed> = Vec::new();
+            // Propose all changes before waiting: a node joins only once no namespace depends on its old disk.
+            let mut results: Vec<ChangeResult> = Vec::new();
             for (target, step) in steps {
                 let namespace = target.namespace.clone();
-                all.push(target.propose(step, &change).await.inspect_err(|_| note_unfinished(&all, &namespace))?);
+                results.push(target.propose(step, &change).await.inspect_err(|_| note_unfinished(&results, &namespace))?);
             }
-            if let Some(awaited) = &awaited {
-                note_waiting(&all, &awaited.name);
-                let (began, mut told) = (Instant::now(), String::new());
-                for Changed { target, link, decided, pause } in &mut all {
-                    (*decided, *pause, *link) = target.awaited(link.clone(), decided, awaited, began, &mut told).await?;
+            if let Some(pending) = &pending {
+                note_waiting(&results, &pending.name);
+                let (started_at, mut last_message) = (Instant::now(), String::new());
+                for ChangeResult { target, connection, configuration, pause } in &mut results {
+                    (*configuration, *pause, *connection) =
+                        target.wait_for_promotion(connection.clone(), configuration, pending, started_at, &mut last_message).await?;
                 }
             }
-            let mut value = all.last().map_or(Value::Null, |last| last.value(&done));
-            value["namespaces"] = all.iter().map(|changed| changed.value(&done)).collect();
-            self.output.show(&value, |wide| all.iter().map(|changed| changed.text(&done, all.len() > 1, wide)).collect())
+            let mut value = results.last().map_or(Value::Null, |last| last.to_json(&summary));
+            value["namespaces"] = results.iter().map(|changed| changed.to_json(&summary)).collect();
+            self.output.print(&value, |wide| results.iter().map(|changed| changed.text(&summary, results.len() > 1, wide)).collect())
         })
     }
 }
 
-fn note_unfinished(changed: &[Changed], failed: &str) {
+fn note_unfinished(changed: &[ChangeResult], failed: &str) {
     if !changed.is_empty() {
         let changed: Vec<&str> = changed.iter().map(|changed| changed.target.namespace.as_str()).collect();
-        say(Tone::Note, &format!("changed in {}, but not in {failed}: run the command again to finish", changed.join(", ")));
+        print_message(
+            MessageKind::Note,
+            &format!("changed in {}, but not in {failed}: run the command again to finish", changed.join(", ")),
+        );
     }
 }
 
-fn note_waiting(all: &[Changed], name: &str) {
-    let epoch = all.last().map_or(0, |last| last.decided.epoch.0);
-    let has_default = all.iter().any(|changed| changed.target.namespace == "default");
+fn note_waiting(results: &[ChangeResult], name: &str) {
+    let epoch = results.last().map_or(0, |last| last.configuration.epoch.0);
+    let has_default = results.iter().any(|changed| changed.target.namespace == "default");
     let restart = if has_default { "" } else { " If it runs without this namespace, restart it." };
     let note = format!(
-        "epoch {epoch}: {name} is a member and does not vote yet. If it does not run, start it (concur serve --name {name} \
-         --initial-cluster-state existing …).{restart} Waiting until it has caught up; Ctrl-C stops the waiting, not the change"
+        "epoch {epoch}: {name} is a member but not yet a voter. If it is not running, start it (concur serve --name {name} \
+         --initial-cluster-state existing …).{restart} Waiting for it to catch up; Ctrl-C stops waiting but does not cancel the change"
     );
-    say(Tone::Note, &note);
+    print_message(MessageKind::Note, &note);
 }
 
-impl Changed {
-    fn value(&self, done: &str) -> Value {
+impl ChangeResult {
+    fn to_json(&self, summary: &str) -> Value {
         json!({
             "namespace": self.target.namespace,
-            "done": done,
-            "epoch": self.decided.epoch.0,
+            "done": summary,
+            "epoch": self.configuration.epoch.0,
             "pause_ms": self.pause.map(|pause| pause.as_secs_f64() * 1e3),
-            "asked": self.link.endpoint,
-            "strategy": self.decided.strategy,
-            "members": self.decided.members.iter().map(member_value).collect::<Vec<_>>(),
+            "asked": self.connection.endpoint,
+            "strategy": self.configuration.strategy,
+            "members": self.configuration.members.iter().map(member_json).collect::<Vec<_>>(),
         })
     }
 
-    fn text(&self, done: &str, is_one_of_several: bool, wide: bool) -> String {
-        let Self { target: Target { namespace, .. }, decided, pause, .. } = self;
+    fn text(&self, summary: &str, is_one_of_several: bool, wide: bool) -> String {
+        let Self { target: Target { namespace, .. }, configuration, pause, .. } = self;
         let pause = pause.map_or("pause not measured".into(), |pause| format!("{:.1} ms pause", pause.as_secs_f64() * 1e3));
         let namespace = if is_one_of_several || namespace != "default" { format!("   namespace {namespace}") } else { String::new() };
-        let mut text = format!("{done}   epoch {}   {pause}{namespace}\n", decided.epoch.0);
+        let mut text = format!("{summary}   epoch {}   {pause}{namespace}\n", configuration.epoch.0);
         if wide {
-            let members: Vec<String> = decided.members.iter().map(|member| format!("{} ({})", member.name, member.role.word())).collect();
-            text += &format!("{}: {}\n", decided.strategy, members.join(", "));
+            let members: Vec<String> =
+                configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect();
+            text += &format!("{}: {}\n", configuration.strategy, members.join(", "));
         }
         text
     }
 }
 
 impl Target {
-    async fn propose(self, step: Step, change: &impl Fn(&Now) -> Outcome<Change>) -> Outcome<Changed> {
-        let (link, before) = self.participant().await?;
-        let decided = match step {
-            Step::Propose => decide(&link, &self.namespace, change(&before)?).await?,
+    async fn propose(self, step: Step, change: &impl Fn(&GroupView) -> Outcome<Change>) -> Outcome<ChangeResult> {
+        let (connection, before) = self.connect_to_voter().await?;
+        let configuration = match step {
+            Step::Propose => submit_change(&connection, &self.namespace, change(&before)?).await?,
             Step::Await => before.configuration,
         };
-        let (pause, link) = self.settled(link, decided.epoch.0).await;
-        Ok(Changed { target: self, link, decided, pause })
+        let (pause, connection) = self.wait_for_epoch(connection, configuration.epoch.0).await;
+        Ok(ChangeResult { target: self, connection, configuration, pause })
     }
 
-    /// Waits until the member that proposed the change reaches the epoch; returns how long it paused.
-    async fn settled(&self, link: Link, epoch: u64) -> (Option<Duration>, Link) {
-        let until = Instant::now() + self.reach.timeout;
-        while Instant::now() < until {
-            if let Ok(now) = now(&link, &self.namespace).await
-                && let Some(pause) = now.pause(epoch)
+    /// Waits until the member that proposed the change reaches `epoch`, and returns how long it paused.
+    async fn wait_for_epoch(&self, connection: Connection, epoch: u64) -> (Option<Duration>, Connection) {
+        let deadline = Instant::now() + self.connect_args.timeout;
+        while Instant::now() < deadline {
+            if let Ok(view) = fetch_view(&connection, &self.namespace).await
+                && let Some(pause) = view.pause(epoch)
             {
-                return (Some(pause), link);
+                return (Some(pause), connection);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        (None, link)
+        (None, connection)
     }
 
-    /// Waits until a new member votes. If the member that is asked leaves meanwhile, the command asks another.
-    async fn awaited(
+    /// Waits until a new member is a voter. If the polled member leaves meanwhile, switches to another.
+    async fn wait_for_promotion(
         &self,
-        mut link: Link,
+        mut connection: Connection,
         decided: &Configuration,
-        awaited: &Awaited,
-        began: Instant,
-        told: &mut String,
-    ) -> Outcome<(Configuration, Option<Duration>, Link)> {
-        let Awaited { name, time_max, .. } = awaited;
-        let mut known: Vec<String> = self.reach.endpoints();
+        pending: &PendingVoter,
+        started_at: Instant,
+        last_message: &mut String,
+    ) -> Outcome<(Configuration, Option<Duration>, Connection)> {
+        let PendingVoter { name, timeout, .. } = pending;
+        let mut endpoints: Vec<String> = self.connect_args.endpoints();
         loop {
-            match now(&link, &self.namespace).await {
-                Ok(now) if now.is_done(awaited) && now.group.role != "sealed" => {
-                    let pause = now.pause(now.configuration.epoch.0);
-                    return Ok((now.configuration, pause, link));
+            match fetch_view(&connection, &self.namespace).await {
+                Ok(view) if view.is_promoted(pending) && view.group.role != "sealed" => {
+                    let pause = view.pause(view.configuration.epoch.0);
+                    return Ok((view.configuration, pause, connection));
                 }
-                Ok(now) if takes_part(&now) && now.configuration.epoch >= decided.epoch && now.gave_up(name) => {
-                    let why = format!("{name} will not vote: another change removed it or made it a learner (observer)");
-                    return Err(Failure::new(Exit::Failure, why));
+                Ok(view) if is_voter(&view) && view.configuration.epoch >= decided.epoch && view.is_abandoned(name) => {
+                    let reason = format!("{name} will not vote: another change removed it or made it a learner (observer)");
+                    return Err(Failure::new(Exit::Failure, reason));
                 }
-                Ok(now) => {
-                    // A removed member learns nothing new.
-                    let stuck = !takes_part(&now);
-                    known.extend(now.group.members.iter().map(|member| member.client.clone()).filter(|client| !client.is_empty()));
-                    tell(&now, name, told);
-                    if stuck {
-                        link = self.another(&known).await.unwrap_or(link);
+                Ok(view) => {
+                    // A removed member receives no further updates.
+                    let is_stale = !is_voter(&view);
+                    endpoints.extend(view.group.members.iter().map(|member| member.client.clone()).filter(|client| !client.is_empty()));
+                    report_progress(&view, name, last_message);
+                    if is_stale {
+                        connection = self.find_voter(&endpoints).await.unwrap_or(connection);
                     }
                 }
-                Err(_) => link = self.another(&known).await.unwrap_or(link),
+                Err(_) => connection = self.find_voter(&endpoints).await.unwrap_or(connection),
             }
-            if time_max.is_some_and(|time_max| began.elapsed() > time_max) {
+            if timeout.is_some_and(|timeout| started_at.elapsed() > timeout) {
                 return Err(Failure::new(
                     Exit::Unreachable,
                     format!(
-                        "{name} does not vote yet. The change goes on, and it votes once it has caught up: see `concur members --namespace {}`",
+                        "{name} does not vote yet. The change is still in progress, and it votes once it has caught up: see `concur \
+                         members --namespace {}`",
                         self.namespace
                     ),
                 ));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// A connection to a voter with its status; to any member that answers, if no voter does.
-    async fn participant(&self) -> Outcome<(Link, Now)> {
-        let first = self.reach.connect().await?;
-        match now(&first, &self.namespace).await {
-            Ok(now) if takes_part(&now) => return Ok((first, now)),
-            Err(failure) if self.reach.endpoints().len() == 1 => return Err(failure),
+    /// Connects to a voter and fetches its view. Falls back to any member that responds.
+    async fn connect_to_voter(&self) -> Outcome<(Connection, GroupView)> {
+        let first = self.connect_args.connect().await?;
+        match fetch_view(&first, &self.namespace).await {
+            Ok(view) if is_voter(&view) => return Ok((first, view)),
+            Err(failure) if self.connect_args.endpoints().len() == 1 => return Err(failure),
             _ => {}
         }
-        let link = self.another(&self.reach.endpoints()).await.unwrap_or(first);
-        let now = now(&link, &self.namespace).await?;
-        Ok((link, now))
+        let connection = self.find_voter(&self.connect_args.endpoints()).await.unwrap_or(first);
+        let view = fetch_view(&connection, &self.namespace).await?;
+        Ok((connection, view))
     }
 
-    /// A connection to another voter.
-    async fn another(&self, known: &[String]) -> Option<Link> {
-        for endpoint in known {
-            let Ok(link) = self.reach.connect_to(endpoint).await else { continue };
-            if now(&link, &self.namespace).await.is_ok_and(|now| takes_part(&now)) {
-                return Some(link);
+    /// Connects to the first voter among the endpoints.
+    async fn find_voter(&self, endpoints: &[String]) -> Option<Connection> {
+        for endpoint in endpoints {
+            let Ok(connection) = self.connect_args.connect_to(endpoint).await else { continue };
+            if fetch_view(&connection, &self.namespace).await.is_ok_and(|view| is_voter(&view)) {
+                return Some(connection);
             }
         }
         None
     }
 }
 
-/// Prints the progress of a new member when it changes.
-fn tell(now: &Now, name: &str, told: &mut String) {
-    let Some(status) = now.group.members.iter().find(|member| member.name == name && member.heard) else { return };
-    let said = match status.lag {
+/// Prints a new member's progress when it changes.
+fn report_progress(view: &GroupView, name: &str, last_message: &mut String) {
+    let Some(status) = view.group.members.iter().find(|member| member.name == name && member.heard) else { return };
+    let message = match status.lag {
         Some(_) => format!("{name} is catching up"),
         None => format!("{name} is connected"),
     };
-    if *told != said {
-        say(Tone::Note, &said);
-        *told = said;
+    if *last_message != message {
+        print_message(MessageKind::Note, &message);
+        *last_message = message;
     }
 }
 
 /// Whether a member votes, so that it knows the current configuration and can propose a change.
-fn takes_part(now: &Now) -> bool {
-    now.group.role == "voter" || now.group.role == "sealed"
+fn is_voter(view: &GroupView) -> bool {
+    view.group.role == "voter" || view.group.role == "sealed"
 }
 
-/// The status of a namespace, from this member.
-async fn now(link: &Link, namespace: &str) -> Outcome<Now> {
-    let mut client = client!(ConcurClient, link);
-    let reply = link.answer(Asked::Read, client.status(StatusRequest {})).await?;
+/// Fetches one member's view of a namespace.
+async fn fetch_view(connection: &Connection, namespace: &str) -> Outcome<GroupView> {
+    let mut client = client!(ConcurClient, connection);
+    let reply = connection.call(RequestKind::Read, client.status(StatusRequest {})).await?;
     let node = reply.name;
     let group = reply.groups.into_iter().find(|group| group.namespace == namespace);
     let group = group.ok_or_else(|| {
-        Failure::new(Exit::Invalid, format!("{node} has no namespace `{namespace}`: name a member that has it with --endpoints"))
+        Failure::new(Exit::Invalid, format!("{node} has no namespace `{namespace}`: use --endpoints to connect to a member that has it"))
     })?;
-    Now::of(group)
+    GroupView::new(group)
 }
 
-async fn decide(link: &Link, namespace: &str, change: Change) -> Outcome<Configuration> {
-    let deadline_ms = u32::try_from((link.timeout * SERVERS_SHARE / 10).as_millis()).unwrap_or(u32::MAX);
+async fn submit_change(connection: &Connection, namespace: &str, change: Change) -> Outcome<Configuration> {
+    let deadline_ms = u32::try_from((connection.timeout * SERVER_TIMEOUT_TENTHS / 10).as_millis()).unwrap_or(u32::MAX);
     let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms };
-    let mut client = client!(ConcurClient, link);
-    let reply = link.answer(Asked::Write, client.change(request)).await?;
+    let mut client = client!(ConcurClient, connection);
+    let reply = connection.call(RequestKind::Write, client.change(request)).await?;
     match Decided::from_bytes(&reply.outcome) {
         Ok(Decided::Done(configuration)) => Ok(configuration),
-        Ok(Decided::Refused(error)) => Err(refused(&error)),
-        Err(_) => Err(Failure::new(Exit::Failure, "this program cannot read the member's answer: upgrade the older of the two")),
+        Ok(Decided::Refused(error)) => Err(change_failure(&error)),
+        Err(_) => {
+            Err(Failure::new(Exit::Failure, "cannot decode the member's response: upgrade this binary or the member, whichever is older"))
+        }
     }
 }
 
-fn refused(error: &ChangeError) -> Failure {
+fn change_failure(error: &ChangeError) -> Failure {
     let exit = match error {
         ChangeError::NoQuorum { .. } => Exit::NoQuorum,
         ChangeError::NoMember { .. }
@@ -564,10 +581,10 @@ fn refused(error: &ChangeError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-fn member_value(member: &concur_peers::Member) -> Value {
+fn member_json(member: &concur_peers::Member) -> Value {
     json!({
         "name": member.name,
-        "role": member.role.word(),
+        "role": member.role.name(),
         "weight": member.weight,
         "peer": member.peer,
         "client": member.client,

@@ -1,6 +1,6 @@
-//! Data on standard output: a table, a wider one, JSON or YAML.
+//! Output formats: table, wide table, JSON and YAML.
 //!
-//! Every command that prints data makes one [`Value`] of it, which is its JSON and its YAML, and a text for reading.
+//! Every command that prints data builds one [`Value`] for JSON and YAML, and a human-readable text for the tables.
 
 use crate::exit::{Exit, Failure, Outcome};
 use clap::{Args, ValueEnum};
@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use std::fmt::Write as _;
 use std::io::{ErrorKind, Write};
 
-/// How data is written.
+/// An output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     Table,
@@ -17,53 +17,55 @@ pub(crate) enum Format {
     Yaml,
 }
 
-/// The flag of every command that prints data.
+/// The `--output` flag, shared by all commands that print data.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Output {
-    /// The output format; `wide` is a table with more columns
+pub(crate) struct OutputArgs {
+    /// Output format; `wide` is a table with more columns
     #[arg(long = "output", short = 'o', env = "CONCUR_OUTPUT", value_enum, default_value = "table", value_name = "FORMAT")]
     pub(crate) format: Format,
 }
 
-impl Output {
-    /// Writes data. `text` makes what is for reading, of everything if it is given true.
-    pub(crate) fn show(&self, value: &Value, text: impl FnOnce(bool) -> String) -> Outcome {
+impl OutputArgs {
+    /// Prints data in the selected format. `text` renders the table form, and its argument is true for `wide`.
+    pub(crate) fn print(&self, value: &Value, text: impl FnOnce(bool) -> String) -> Outcome {
         write(&match self.format {
             Format::Table => text(false),
             Format::Wide => text(true),
             Format::Json => format!("{value:#}\n"),
-            Format::Yaml => yaml(value),
+            Format::Yaml => to_yaml(value),
         })
     }
 
-    /// Writes one of many pieces of data as it comes: JSON takes one line each.
-    pub(crate) fn show_next(&self, value: &Value, text: impl FnOnce(bool) -> String) -> Outcome {
+    /// Prints one item of a stream: one line per item in JSON, one document per item in YAML.
+    pub(crate) fn print_stream_item(&self, value: &Value, text: impl FnOnce(bool) -> String) -> Outcome {
         match self.format {
             Format::Json => write(format!("{value}\n")),
-            Format::Yaml => write(format!("---\n{}", yaml(value))),
-            _ => self.show(value, text),
+            Format::Yaml => write(format!("---\n{}", to_yaml(value))),
+            _ => self.print(value, text),
         }
     }
 }
 
-/// Writes to standard output. A reader that has gone has had enough.
+/// Writes to standard output. A broken pipe is not an error.
 pub(crate) fn write(text: impl AsRef<[u8]>) -> Outcome {
-    let mut to = std::io::stdout().lock();
-    match to.write_all(text.as_ref()).and_then(|()| to.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(Failure::new(Exit::Failure, format!("cannot write: {error}"))),
+    let mut stdout = std::io::stdout().lock();
+    match stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(Failure::new(Exit::Failure, format!("cannot write to standard output: {error}")))
+        }
         _ => Ok(()),
     }
 }
 
-/// Rows under headings, in columns.
+/// A text table with aligned columns.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(crate) fn new(headings: &[&str]) -> Self {
-        Self { rows: vec![headings.iter().map(|heading| (*heading).to_owned()).collect()] }
+    pub(crate) fn new(headers: &[&str]) -> Self {
+        Self { rows: vec![headers.iter().map(|header| (*header).to_owned()).collect()] }
     }
 
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
@@ -73,7 +75,7 @@ impl Table {
     pub(crate) fn text(&self) -> String {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
-        // A format's width has sixteen bits; a cell that wide is not read as a column anyway.
+        // Format widths are limited to 16 bits, and very wide cells are not worth aligning.
         let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0).min(200)).collect();
         let mut text = String::new();
         for row in &self.rows {
@@ -85,8 +87,8 @@ impl Table {
     }
 }
 
-/// Bytes for reading: text as it is, without what would disturb a terminal.
-pub(crate) fn readable(bytes: &[u8]) -> String {
+/// Converts bytes to text, escaping control characters and invalid UTF-8.
+pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
@@ -99,8 +101,8 @@ pub(crate) fn readable(bytes: &[u8]) -> String {
     text
 }
 
-/// Bytes for programs: text under the name, anything else in base 64 under `NAME_base64`.
-pub(crate) fn put_bytes(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+/// Inserts UTF-8 bytes as a string under `name`, and other bytes as Base64 under `NAME_base64`.
+pub(crate) fn insert_bytes(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => into.insert(name.into(), text.into()),
         Err(_) => into.insert(format!("{name}_base64"), base64(bytes).into()),
@@ -108,57 +110,58 @@ pub(crate) fn put_bytes(into: &mut Map<String, Value>, name: &str, bytes: &[u8])
 }
 
 fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
-    for three in bytes.chunks(3) {
-        let bits = (0..3).fold(0u32, |bits, i| bits << 8 | u32::from(three.get(i).copied().unwrap_or(0)));
+    for chunk in bytes.chunks(3) {
+        let bits = (0..3).fold(0u32, |bits, i| bits << 8 | u32::from(chunk.get(i).copied().unwrap_or(0)));
         for i in 0..4 {
-            let letter = LETTERS[(bits >> (18 - 6 * i)) as usize & 63];
-            text.push(if i <= three.len() { char::from(letter) } else { '=' });
+            let symbol = ALPHABET[(bits >> (18 - 6 * i)) as usize & 63];
+            text.push(if i <= chunk.len() { char::from(symbol) } else { '=' });
         }
     }
     text
 }
 
-/// A value as YAML: texts in quotes, as YAML reads JSON's.
-fn yaml(value: &Value) -> String {
+/// Formats a value as YAML. Strings are quoted as in JSON, which YAML accepts.
+fn to_yaml(value: &Value) -> String {
     let mut text = String::new();
-    put_yaml(value, 0, &mut text);
+    write_yaml(value, 0, &mut text);
     text
 }
 
-fn put_yaml(value: &Value, depth: usize, out: &mut String) {
+fn write_yaml(value: &Value, depth: usize, out: &mut String) {
     match value {
         Value::Object(fields) if !fields.is_empty() => {
             for (i, (name, field)) in fields.iter().enumerate() {
                 indent(if i == 0 { 0 } else { depth }, out);
                 let _ = write!(out, "{name}:");
-                put_inside(field, depth, out);
+                write_yaml_field(field, depth, out);
             }
         }
         Value::Array(items) if !items.is_empty() => {
             for (i, item) in items.iter().enumerate() {
                 indent(if i == 0 { 0 } else { depth }, out);
                 out.push_str("- ");
-                put_yaml(item, depth + 1, out);
+                write_yaml(item, depth + 1, out);
             }
         }
-        plain => {
-            let _ = writeln!(out, "{plain}");
+        scalar => {
+            let _ = writeln!(out, "{scalar}");
         }
     }
 }
 
-/// What stands behind a field's name: on the same line if it is short, else below it.
-fn put_inside(value: &Value, depth: usize, out: &mut String) {
-    let is_long = matches!(value, Value::Object(fields) if !fields.is_empty()) || matches!(value, Value::Array(items) if !items.is_empty());
-    if is_long {
+/// Writes a field's value: scalars and empty collections on the same line, other collections indented below.
+fn write_yaml_field(value: &Value, depth: usize, out: &mut String) {
+    let is_nested =
+        matches!(value, Value::Object(fields) if !fields.is_empty()) || matches!(value, Value::Array(items) if !items.is_empty());
+    if is_nested {
         out.push('\n');
         indent(depth + 1, out);
-        put_yaml(value, depth + 1, out);
+        write_yaml(value, depth + 1, out);
     } else {
         out.push(' ');
-        put_yaml(value, depth, out);
+        write_yaml(value, depth, out);
     }
 }
 
@@ -175,13 +178,13 @@ mod tests {
     fn yaml_nests_as_json_does() {
         let value = json!([{"name": "n1", "voters": [1, 2], "lists": [[1], []]}, {"none": null, "empty": {}}]);
         let expected = "- name: \"n1\"\n  voters:\n    - 1\n    - 2\n  lists:\n    - - 1\n    - []\n- none: null\n  empty: {}\n";
-        assert_eq!(yaml(&value), expected);
+        assert_eq!(to_yaml(&value), expected);
     }
 
     #[test]
-    fn bytes_are_shown_whatever_they_are() {
-        assert_eq!(readable("naïve\n\x1b[31m".as_bytes()), "naïve\\n\\u{1b}[31m");
-        assert_eq!(readable(b"a\xffb"), "a\\xffb");
+    fn arbitrary_bytes_are_escaped() {
+        assert_eq!(escape_bytes("naïve\n\x1b[31m".as_bytes()), "naïve\\n\\u{1b}[31m");
+        assert_eq!(escape_bytes(b"a\xffb"), "a\\xffb");
         for (bytes, text) in [(&b""[..], ""), (b"f", "Zg=="), (b"fo", "Zm8="), (b"foo", "Zm9v"), (b"\xff\xfe\xfd\xfc", "//79/A==")] {
             assert_eq!(base64(bytes), text);
         }

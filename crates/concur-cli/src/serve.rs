@@ -1,15 +1,15 @@
-//! `concur serve`: one node of a cluster, from a file or from etcd's flags.
+//! `concur serve`: runs one node, configured by a system file or by etcd-style flags.
 
-mod front;
+mod frontend;
+mod local_cluster;
 mod process;
 mod tls;
-mod together;
 
 use crate::config;
 use crate::exit::{Exit, Failure, Outcome};
 use clap::{Args, ValueEnum};
-use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention, RunError, Serving, System, parse_duration};
-use concur_core::go_duration;
+use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention, RunError, ServeOptions, System, parse_duration};
+use concur_core::parse_go_duration;
 use std::ffi::OsStr;
 use std::io::Read;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -17,95 +17,95 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Run one node of a cluster
+/// Run a cluster node
 ///
-/// The cluster is described by a file, or by the flags that etcd has. Without a name, a file whose members all have addresses on this machine
-/// runs whole. Logs go to standard error; the filter is CONCUR_LOG.
+/// Describe the cluster with a system file or with etcd-style flags. Without --name, a file whose members all have loopback addresses runs
+/// every member in this process. Logs go to standard error; set CONCUR_LOG to filter them.
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
-    /// The description of the system, in TOML
+    /// System file (TOML)
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE", conflicts_with_all = ["initial_cluster", "initial_advertise_peer_urls"])]
     config: Option<PathBuf>,
-    /// Which member this node is
+    /// Name of this member
     #[arg(long, env = "CONCUR_NAME", value_name = "NAME")]
     name: Option<String>,
-    /// Where it keeps its data [default: NAME.concur]
+    /// Data directory [default: NAME.concur]
     #[arg(long, env = "CONCUR_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
-    /// Where it listens for clients
+    /// URLs to listen on for client traffic
     #[arg(long, env = "CONCUR_LISTEN_CLIENT_URLS", value_name = "URL,…", value_delimiter = ',')]
     listen_client_urls: Vec<String>,
-    /// Where it listens for peers
+    /// URLs to listen on for peer traffic
     #[arg(long, env = "CONCUR_LISTEN_PEER_URLS", value_name = "URL,…", value_delimiter = ',')]
     listen_peer_urls: Vec<String>,
-    /// Where clients reach it
+    /// Client URLs to advertise
     #[arg(long, env = "CONCUR_ADVERTISE_CLIENT_URLS", value_name = "URL,…", value_delimiter = ',')]
     advertise_client_urls: Vec<String>,
-    /// Where peers reach it
+    /// Peer URLs to advertise to the cluster
     #[arg(long, env = "CONCUR_INITIAL_ADVERTISE_PEER_URLS", value_name = "URL,…", value_delimiter = ',')]
     initial_advertise_peer_urls: Vec<String>,
-    /// All members and where peers reach them
+    /// Initial members and their peer URLs
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER", value_name = "NAME=URL,…", value_delimiter = ',')]
     initial_cluster: Vec<String>,
-    /// Whether the cluster is new; a node with data goes on with it either way
+    /// Whether to bootstrap a new cluster or join an existing one; ignored if the node has data
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_STATE", value_enum, default_value = "new", value_name = "STATE")]
     initial_cluster_state: ClusterState,
-    /// Tells clusters apart that have the same members
+    /// Token that distinguishes clusters with the same members
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", value_name = "TEXT")]
     initial_cluster_token: Option<String>,
-    /// How replicas vote, as `concur strategies` names it; for a node without a file
+    /// Consensus strategy (see `concur strategies`); with --config, set it in the file
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME", conflicts_with = "config")]
     strategy: Option<String>,
-    /// The regions and members that are to lead, the most preferred first
+    /// Preferred leaders, as region or member names in order of preference
     #[arg(long, env = "CONCUR_LEAD", value_name = "NAME,…", value_delimiter = ',')]
     lead: Vec<String>,
-    /// How often an idle leader shows that it lives, in milliseconds or with a unit
-    #[arg(long, env = "CONCUR_HEARTBEAT_INTERVAL", value_parser = millis, value_name = "TIME")]
+    /// Leader heartbeat interval, in milliseconds or with a unit
+    #[arg(long, env = "CONCUR_HEARTBEAT_INTERVAL", value_parser = parse_millis, value_name = "TIME")]
     heartbeat_interval: Option<Duration>,
-    /// How long silence lasts before somebody takes over, in milliseconds or with a unit
-    #[arg(long, env = "CONCUR_ELECTION_TIMEOUT", value_parser = millis, value_name = "TIME")]
+    /// Election timeout, in milliseconds or with a unit
+    #[arg(long, env = "CONCUR_ELECTION_TIMEOUT", value_parser = parse_millis, value_name = "TIME")]
     election_timeout: Option<Duration>,
-    /// How large the store may become, in bytes or with a unit
-    #[arg(long, env = "CONCUR_QUOTA_BACKEND_BYTES", value_parser = size, value_name = "SIZE")]
+    /// Maximum size of the store, in bytes or with a unit
+    #[arg(long, env = "CONCUR_QUOTA_BACKEND_BYTES", value_parser = parse_byte_size, value_name = "SIZE")]
     quota_backend_bytes: Option<u64>,
-    /// What automatic compaction counts
+    /// Whether automatic compaction retains a period of time or a number of revisions
     #[arg(long, env = "CONCUR_AUTO_COMPACTION_MODE", value_enum, default_value = "periodic", value_name = "MODE")]
     auto_compaction_mode: CompactionMode,
-    /// What automatic compaction keeps: a time (hours without a unit), or so many revisions; 0 keeps everything
+    /// Automatic compaction retention: a duration (hours if it has no unit) or a number of revisions; 0 disables it
     #[arg(long, env = "CONCUR_AUTO_COMPACTION_RETENTION", default_value = "0", value_name = "TIME|COUNT")]
     auto_compaction_retention: String,
-    /// How tokens of users are made: `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
+    /// Auth token type: `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
     #[arg(long, env = "CONCUR_AUTH_TOKEN", default_value = "simple", value_name = "KIND,…")]
     auth_token: String,
-    /// How long a simple token lives after it was last shown, in seconds
+    /// Lifetime of a simple token after its last use, in seconds
     #[arg(long, env = "CONCUR_AUTH_TOKEN_TTL", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
     auth_token_ttl: u64,
-    /// The cost of a hash of a password; each one more doubles it
+    /// bcrypt cost for password hashes; each increment doubles the work
     #[arg(long, env = "CONCUR_BCRYPT_COST", default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=31), value_name = "COST")]
     bcrypt_cost: u32,
-    /// Threads that run the namespaces, the node's own counted; a namespace never uses more than one
+    /// Number of threads that run namespaces, including the main thread; each namespace runs on one thread
     #[arg(long, env = "CONCUR_GROUP_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     group_threads: u16,
-    /// Listen beyond this machine without TLS
+    /// Allow non-loopback listeners without TLS
     #[arg(long, env = "CONCUR_INSECURE")]
     insecure: bool,
     #[command(flatten)]
-    tls: tls::TlsFlags,
+    tls: tls::TlsArgs,
     #[command(flatten)]
-    front: front::FrontFlags,
-    /// Bytes of a segment of a log that is created
-    #[arg(long, env = "CONCUR_LOG_SEGMENT_BYTES", value_parser = size, value_name = "SIZE", hide_short_help = true)]
+    front: frontend::FrontendArgs,
+    /// Size of new log segments
+    #[arg(long, env = "CONCUR_LOG_SEGMENT_BYTES", value_parser = parse_byte_size, value_name = "SIZE", hide_short_help = true)]
     log_segment_bytes: Option<u64>,
     /// Write the log with O_DSYNC instead of calling fdatasync; only for disks that passed a power-loss test with it
     #[arg(long, env = "CONCUR_LOG_DSYNC", hide_short_help = true)]
     log_dsync: bool,
-    /// How far other members are to seem, as round trips: for trying several regions on one machine
-    #[arg(long, env = "CONCUR_DISTANCE", value_parser = distance, value_delimiter = ',', value_name = "NAME=TIME,…", hide_short_help = true)]
+    /// Emulated round trips to other members, for testing a multi-region system on one machine
+    #[arg(long, env = "CONCUR_DISTANCE", value_parser = parse_distance, value_delimiter = ',', value_name = "NAME=TIME,…", hide_short_help = true)]
     distance: Vec<(String, Duration)>,
-    /// How logs are written
+    /// Log format
     #[arg(long, env = "CONCUR_LOG_FORMAT", value_enum, default_value = "text", value_name = "FORMAT")]
     log_format: LogFormat,
-    /// Stop at once when standard input ends, as it does when whoever started this node is gone
+    /// Exit immediately when standard input closes, as it does when the parent process exits
     #[arg(long, env = "CONCUR_UNTIL_STDIN_ENDS", hide_short_help = true)]
     until_stdin_ends: bool,
 }
@@ -130,17 +130,17 @@ enum LogFormat {
 
 impl Serve {
     pub(crate) fn run(self) -> Outcome {
-        start_logs(self.log_format);
+        init_logging(self.log_format);
         let (system, name) = match self.system()? {
             (system, Some(name)) => (system, name),
-            (system, None) => return together::run(&system),
+            (system, None) => return local_cluster::run(&system),
         };
         let names: Vec<&str> = system.members.iter().map(|member| member.name.as_str()).collect();
         if let Some((unknown, _)) = self.distance.iter().find(|(name, _)| !names.contains(&name.as_str())) {
-            let what = format!("--distance: no member is called `{unknown}`; there are {}", names.join(", "));
-            return Err(Failure::new(Exit::Usage, what));
+            let message = format!("--distance: unknown member `{unknown}`; the members are {}", names.join(", "));
+            return Err(Failure::new(Exit::Usage, message));
         }
-        let mut serving = Serving {
+        let mut options = ServeOptions {
             data_dir: self.data_dir.clone(),
             listen_peer: addresses("--listen-peer-urls", &self.listen_peer_urls)?,
             listen_client: addresses("--listen-client-urls", &self.listen_client_urls)?,
@@ -157,26 +157,26 @@ impl Serve {
             log_dsync: self.log_dsync,
             group_threads: Some(self.group_threads.into()),
             distances: self.distance.iter().cloned().collect(),
-            ..Serving::default()
+            ..ServeOptions::default()
         };
-        self.front.put(&mut serving);
+        self.front.apply(&mut options);
         if !system.insecure {
-            loopback_only(serving.listen_peer.iter().chain(&serving.listen_client).chain(&serving.listen_metrics))?;
+            require_loopback_or_tls(options.listen_peer.iter().chain(&options.listen_client).chain(&options.listen_metrics))?;
         }
         if self.until_stdin_ends {
-            std::thread::spawn(stop_with_stdin);
+            std::thread::spawn(exit_on_stdin_close);
         }
-        launch(&Launch { system, name, serving }).map_err(failure)
+        run_node(&NodeSpec { system, name, options }).map_err(run_failure)
     }
 
-    /// The system, and which member this node is; `None` if it is all of them.
+    /// Returns the system and this node's member name, or `None` if this process runs all members.
     fn system(&self) -> Outcome<(System, Option<String>)> {
         let mut system = match &self.config {
-            Some(file) => system_under(file, |system| self.say_over(system))?,
-            None => self.system_of_flags()?,
+            Some(file) => system_with_overrides(file, |system| self.apply_overrides(system))?,
+            None => self.system_from_flags()?,
         };
-        self.say_over(&mut system);
-        self.tls.over(&mut system.security)?;
+        self.apply_overrides(&mut system);
+        self.tls.apply(&mut system.security)?;
         system.timeouts.heartbeat = self.heartbeat_interval.unwrap_or(system.timeouts.heartbeat);
         system.timeouts.election = self.election_timeout.unwrap_or(system.timeouts.election);
         system.limits.quota_bytes = self.quota_backend_bytes.unwrap_or(system.limits.quota_bytes);
@@ -186,8 +186,10 @@ impl Serve {
         let name = match (&self.name, &system.members[..]) {
             (Some(name), _) => name.clone(),
             (None, [only]) => only.name.clone(),
-            (None, _) if self.config.is_some() && !self.is_for_one_node() && together::fits(&system) => return Ok((system, None)),
-            (None, _) => return Err(Failure::new(Exit::Usage, "which member is this node? Name it with --name")),
+            (None, _) if self.config.is_some() && !self.has_per_node_flags() && local_cluster::can_run(&system) => {
+                return Ok((system, None));
+            }
+            (None, _) => return Err(Failure::new(Exit::Usage, "the system has several members: specify this node with --name")),
         };
         let advertised = addresses("--advertise-client-urls", &self.advertise_client_urls)?;
         if let (Some(member), Some(client)) =
@@ -198,8 +200,8 @@ impl Serve {
         Ok((system, Some(name)))
     }
 
-    /// Whether a flag says what only one node can be told.
-    fn is_for_one_node(&self) -> bool {
+    /// Whether any flag is set that applies only to a single node.
+    fn has_per_node_flags(&self) -> bool {
         let lists = [&self.listen_client_urls, &self.listen_peer_urls, &self.advertise_client_urls, &self.initial_advertise_peer_urls];
         self.data_dir.is_some()
             || lists.iter().any(|urls| !urls.is_empty())
@@ -209,32 +211,33 @@ impl Serve {
             || self.group_threads > 1
     }
 
-    /// What these flags say over a file, before it is checked.
-    fn say_over(&self, system: &mut System) {
+    /// Applies the flags that must override the file before it is validated.
+    fn apply_overrides(&self, system: &mut System) {
         system.insecure |= self.insecure;
         if !self.lead.is_empty() {
             system.lead.clone_from(&self.lead);
         }
     }
 
-    /// The system that etcd's flags describe, with etcd's defaults.
-    fn system_of_flags(&self) -> Outcome<System> {
+    /// Builds the system from etcd-style flags, with etcd's defaults.
+    fn system_from_flags(&self) -> Outcome<System> {
         let name = self.name.clone().unwrap_or_else(|| "default".into());
-        // Nobody elsewhere reaches a socket.
-        let ports = |flag, urls| addresses(flag, urls).map(|all| all.into_iter().filter(|address| !is_unix(address)).collect::<Vec<_>>());
-        let listen_client = ports("--listen-client-urls", &self.listen_client_urls)?;
-        let listen_peer = ports("--listen-peer-urls", &self.listen_peer_urls)?;
+        // Unix sockets are unreachable from other machines.
+        let tcp_addresses =
+            |flag, urls| addresses(flag, urls).map(|all| all.into_iter().filter(|address| !is_unix(address)).collect::<Vec<_>>());
+        let listen_client = tcp_addresses("--listen-client-urls", &self.listen_client_urls)?;
+        let listen_peer = tcp_addresses("--listen-peer-urls", &self.listen_peer_urls)?;
         let first = |list: &[String], default: &str| list.first().cloned().unwrap_or_else(|| default.into());
         let advertised = addresses("--initial-advertise-peer-urls", &self.initial_advertise_peer_urls)?;
         let own_peer = first(&advertised, &first(&listen_peer, "127.0.0.1:2380"));
-        let mut members = members_of(&self.initial_cluster)?;
+        let mut members = parse_initial_cluster(&self.initial_cluster)?;
         if members.is_empty() {
             members.push(Member::new(&name, own_peer, ""));
         }
         if let Some(own) = members.iter_mut().find(|member| member.name == name) {
             own.client = first(&listen_client, if self.listen_client_urls.is_empty() { "127.0.0.1:2379" } else { "" });
         }
-        let decision_making = decision_making_of(self.strategy.as_deref())?;
+        let decision_making = parse_strategy(self.strategy.as_deref())?;
         let own_dir = PathBuf::new();
         Ok(System { quorum_size: members.len(), members, decision_making, data_dir: own_dir, ..System::default() })
     }
@@ -244,20 +247,20 @@ impl Serve {
     }
 }
 
-/// A node to start.
+/// Everything needed to start a node.
 #[derive(Debug)]
-pub(crate) struct Launch {
+pub(crate) struct NodeSpec {
     pub(crate) system: System,
-    /// Which member it is.
+    /// The member's name.
     pub(crate) name: String,
-    pub(crate) serving: Serving,
+    pub(crate) options: ServeOptions,
 }
 
-/// Runs a node until it is told to stop, and says when it is ready.
-pub(crate) fn launch(launch: &Launch) -> Result<(), RunError> {
-    process::raise_open_files();
-    process::give_memory_back();
-    let Launch { system, name, serving } = launch;
+/// Runs a node until it receives a shutdown signal, and reports readiness to the log and to systemd.
+pub(crate) fn run_node(spec: &NodeSpec) -> Result<(), RunError> {
+    process::raise_open_file_limit();
+    process::configure_allocators();
+    let NodeSpec { system, name, options } = spec;
     tracing::info!(
         name,
         version = env!("CARGO_PKG_VERSION"),
@@ -269,27 +272,27 @@ pub(crate) fn launch(launch: &Launch) -> Result<(), RunError> {
         tracing::info!("ready to serve client requests");
         notify_systemd();
     };
-    system.serve(name, serving, stopped(), ready).inspect(|()| tracing::info!("stopped"))
+    system.serve(name, options, shutdown_signal(), ready).inspect(|()| tracing::info!("stopped"))
 }
 
-/// What automatic compaction keeps.
-pub(crate) fn retention(revisions: bool, text: &str) -> Outcome<Retention> {
-    let wrong = || Failure::new(Exit::Usage, format!("--auto-compaction-retention takes a time or a count, not `{text}`"));
+/// Parses `--auto-compaction-retention`.
+pub(crate) fn retention(is_revision_mode: bool, text: &str) -> Outcome<Retention> {
+    let invalid = || Failure::new(Exit::Usage, format!("--auto-compaction-retention: expected a duration or a count, found `{text}`"));
     let count = text.parse::<u64>().ok();
-    Ok(match (revisions, count) {
+    Ok(match (is_revision_mode, count) {
         (_, Some(0)) => Retention::Everything,
-        (true, Some(count)) => Retention::Revisions { keep: i64::try_from(count).map_err(|_| wrong())? },
+        (true, Some(count)) => Retention::Revisions { keep: i64::try_from(count).map_err(|_| invalid())? },
         (true, None) => {
-            let keep = i64::try_from(go_duration(text).ok_or_else(wrong)?.as_nanos()).unwrap_or(i64::MAX);
+            let keep = i64::try_from(parse_go_duration(text).ok_or_else(invalid)?.as_nanos()).unwrap_or(i64::MAX);
             tracing::warn!(
-                "--auto-compaction-retention {text} in revision mode keeps {keep} revisions, as in etcd: use periodic mode for a time"
+                "--auto-compaction-retention {text} in revision mode keeps {keep} revisions, as in etcd: use periodic mode for a duration"
             );
             if keep == 0 { Retention::Everything } else { Retention::Revisions { keep } }
         }
         (false, Some(hours)) => Retention::Period { keep_ms: hours.saturating_mul(3_600_000) },
         (false, None) => {
-            let keep = go_duration(text).ok_or_else(wrong)?;
-            match u64::try_from(keep.as_millis()).map_err(|_| wrong())? {
+            let keep = parse_go_duration(text).ok_or_else(invalid)?;
+            match u64::try_from(keep.as_millis()).map_err(|_| invalid())? {
                 0 => Retention::Everything,
                 keep_ms => Retention::Period { keep_ms },
             }
@@ -297,24 +300,25 @@ pub(crate) fn retention(revisions: bool, text: &str) -> Outcome<Retention> {
     })
 }
 
-/// The system that a file describes.
-pub(crate) fn system_of_file(file: &Path) -> Outcome<System> {
-    system_under(file, |_| {})
+/// Reads and validates a system file.
+pub(crate) fn system_from_file(file: &Path) -> Outcome<System> {
+    system_with_overrides(file, |_| {})
 }
 
-/// The system of a file, with what flags say over it.
-fn system_under(file: &Path, said: impl FnOnce(&mut System)) -> Outcome<System> {
-    let document = Document::read_under(&config::read(file)?, said);
+/// Reads a system file, applies `overrides` and validates the result.
+fn system_with_overrides(file: &Path, overrides: impl FnOnce(&mut System)) -> Outcome<System> {
+    let document = Document::read_with_overrides(&config::read(file)?, overrides);
     document.into_system().map_err(|invalid| Failure::new(Exit::Invalid, format!("{}\n{invalid}", file.display())))
 }
 
-/// The members that `--initial-cluster` lists.
-pub(crate) fn members_of(initial_cluster: &[String]) -> Outcome<Vec<Member>> {
+/// Parses `--initial-cluster` into members.
+pub(crate) fn parse_initial_cluster(initial_cluster: &[String]) -> Outcome<Vec<Member>> {
     let mut members: Vec<Member> = Vec::new();
     for entry in initial_cluster {
-        let (name, url) =
-            entry.split_once('=').ok_or_else(|| Failure::new(Exit::Usage, format!("--initial-cluster takes NAME=URL, not `{entry}`")))?;
-        // A member with several URLs is reached by the first.
+        let (name, url) = entry
+            .split_once('=')
+            .ok_or_else(|| Failure::new(Exit::Usage, format!("--initial-cluster: expected NAME=URL, found `{entry}`")))?;
+        // If a member has several URLs, the first is used.
         if !members.iter().any(|member| member.name == name) {
             members.push(Member::new(name, address("--initial-cluster", url)?, ""));
         }
@@ -322,16 +326,16 @@ pub(crate) fn members_of(initial_cluster: &[String]) -> Outcome<Vec<Member>> {
     Ok(members)
 }
 
-/// The strategy of that name, or the one that is taken where none is named.
-pub(crate) fn decision_making_of(name: Option<&str>) -> Outcome<DecisionMaking> {
+/// Looks up a strategy by name, or returns the default strategy.
+pub(crate) fn parse_strategy(name: Option<&str>) -> Outcome<DecisionMaking> {
     let Some(name) = name else { return Ok(System::default().decision_making) };
     crate::strategies::find(name).map(Into::into).ok_or_else(|| {
         let names: Vec<&str> = concur::registry().iter().map(|strategy| strategy.traits.name).collect();
-        Failure::new(Exit::Invalid, format!("error[C005]: no strategy is called `{name}`; there are {}", names.join(", ")))
+        Failure::new(Exit::Invalid, format!("error[C005]: unknown strategy `{name}`; the strategies are {}", names.join(", ")))
     })
 }
 
-fn failure(error: RunError) -> Failure {
+fn run_failure(error: RunError) -> Failure {
     let exit = match &error {
         RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => Exit::Invalid,
         RunError::Node { error: NodeError::OtherSystem { .. } | NodeError::Tls(_) | NodeError::Auth(_), .. } => Exit::Invalid,
@@ -341,76 +345,75 @@ fn failure(error: RunError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-/// Milliseconds as etcd takes them, or a duration with a unit.
-fn millis(text: &str) -> Result<Duration, String> {
+/// Parses milliseconds, as etcd does, or a duration with a unit.
+fn parse_millis(text: &str) -> Result<Duration, String> {
     let plain = text.parse().map(Duration::from_millis).ok();
-    plain.or_else(|| parse_duration(text)).ok_or_else(|| "write a number of milliseconds, or a duration such as 2s".into())
+    plain.or_else(|| parse_duration(text)).ok_or_else(|| "expected a number of milliseconds, or a duration such as 2s".into())
 }
 
-/// A member, and how far it is.
-fn distance(text: &str) -> Result<(String, Duration), String> {
-    let (name, time) = text.split_once('=').ok_or("write NAME=TIME, such as n2=80ms")?;
-    let time = millis(time)?;
-    if time > DISTANCE_MAX { Err("nothing on this planet is farther than a second".into()) } else { Ok((name.into(), time)) }
+/// Parses `NAME=TIME` into a member name and a round trip.
+fn parse_distance(text: &str) -> Result<(String, Duration), String> {
+    let (name, time) = text.split_once('=').ok_or("expected NAME=TIME, such as n2=80ms")?;
+    let time = parse_millis(time)?;
+    if time > DISTANCE_MAX { Err("the round trip must be at most 1s".into()) } else { Ok((name.into(), time)) }
 }
 
-fn size(text: &str) -> Result<u64, String> {
-    concur::parse_size(text).ok_or_else(|| "write a number of bytes, or a size such as 2GiB".into())
+fn parse_byte_size(text: &str) -> Result<u64, String> {
+    concur::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 2GiB".into())
 }
 
 pub(crate) fn addresses(flag: &str, urls: &[String]) -> Outcome<Vec<String>> {
     urls.iter().filter(|url| !url.is_empty()).map(|url| address(flag, url)).collect()
 }
 
-/// The longest round trip that a member may seem to have.
+/// The maximum emulated round trip.
 const DISTANCE_MAX: Duration = Duration::from_secs(1);
 
-/// Whether an address is that of a Unix socket.
+/// Whether an address is a Unix socket.
 pub(crate) fn is_unix(address: &str) -> bool {
     concur_tls::unix_path(address).is_some()
 }
 
-/// The address that a URL names: `host:port`, or `unix:PATH` for `unix://PATH` and `unixs://PATH`, with
-/// `https://` before it where it is reached by TLS.
+/// Converts a URL to an address: `host:port`, or `unix:PATH` for `unix://PATH` and `unixs://PATH`. TLS addresses are prefixed with
+/// `https://`.
 fn address(flag: &str, url: &str) -> Outcome<String> {
     let address = concur_tls::address(url);
     match url.split_once("://") {
         Some(("unix" | "unixs", "")) => {
-            return Err(Failure::new(Exit::Usage, format!("{flag}: this names no socket: `{url}`. Write unix:///PATH")));
+            return Err(Failure::new(Exit::Usage, format!("{flag}: no socket path in `{url}`: expected unix:///PATH")));
         }
         Some(("unix" | "unixs", _)) => return Ok(address),
         _ => {}
     }
     match concur_tls::host_port(url).rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
-            // By TLS a host is reached under the name that its certificate has.
+            // With TLS, keep the host name, because it must match the certificate.
             Ok(if concur_tls::is_tls(url) { address } else { address.replace("localhost:", "127.0.0.1:") })
         }
-        _ => Err(Failure::new(Exit::Usage, format!("{flag}: this is not a URL with a port: `{url}`. Write http://HOST:PORT, or https://"))),
+        _ => Err(Failure::new(Exit::Usage, format!("{flag}: invalid URL `{url}`: expected http://HOST:PORT or https://HOST:PORT"))),
     }
 }
 
-/// Whether only this machine reaches an address.
+/// Whether an address is reachable only from this machine.
 pub(crate) fn is_loopback(address: &str) -> bool {
     let host = concur_tls::host_port(address).rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
     is_unix(address) || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-fn loopback_only<'a>(addresses: impl Iterator<Item = &'a String>) -> Outcome {
+fn require_loopback_or_tls<'a>(addresses: impl Iterator<Item = &'a String>) -> Outcome {
     for address in addresses.filter(|address| !concur_tls::is_tls(address)) {
         if !is_loopback(address) {
-            let what = format!(
-                "error[C060]: {address} is reached from other machines, and nothing encrypts or authenticates it. \
-                 Give it TLS (https:// with --cert-file and --key-file), listen on 127.0.0.1, or say --insecure if the network itself \
-                 is trusted"
+            let message = format!(
+                "error[C060]: {address} is reachable from other machines, but has no encryption or authentication. Enable TLS (https:// \
+                 with --cert-file and --key-file), listen on 127.0.0.1, or pass --insecure if the network is trusted"
             );
-            return Err(Failure::new(Exit::Invalid, what));
+            return Err(Failure::new(Exit::Invalid, message));
         }
     }
     Ok(())
 }
 
-fn start_logs(format: LogFormat) {
+fn init_logging(format: LogFormat) {
     let builder = tracing_subscriber::fmt().with_env_filter(crate::logs::filter()).with_writer(std::io::stderr);
     let coloured = std::io::IsTerminal::is_terminal(&std::io::stderr()) && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
     match format {
@@ -419,8 +422,8 @@ fn start_logs(format: LogFormat) {
     }
 }
 
-/// Ends with the first signal that asks to stop; the second ends the process.
-async fn stopped() {
+/// Completes on the first SIGTERM or SIGINT. A second signal exits the process immediately.
+async fn shutdown_signal() {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
         return std::future::pending().await;
     };
@@ -428,7 +431,7 @@ async fn stopped() {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    tracing::info!("stopping: handing over and finishing what was begun");
+    tracing::info!("stopping: transferring leadership and draining requests");
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -438,24 +441,24 @@ async fn stopped() {
     });
 }
 
-/// Ends the process with standard input.
-fn stop_with_stdin() {
-    let mut byte = [0; 64];
-    while std::io::stdin().read(&mut byte).is_ok_and(|n| n > 0) {}
+/// Exits the process when standard input closes.
+fn exit_on_stdin_close() {
+    let mut buffer = [0; 64];
+    while std::io::stdin().read(&mut buffer).is_ok_and(|n| n > 0) {}
     std::process::exit(1);
 }
 
-/// Tells systemd that the node is ready, if it asked to be told (`Type=notify`).
+/// Notifies systemd that the node is ready, if the service has `Type=notify`.
 fn notify_systemd() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return };
-    let sent = socket_of(&path).and_then(|manager| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &manager));
+    let sent = notify_socket_address(&path).and_then(|manager| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &manager));
     if let Err(error) = sent {
-        tracing::warn!(%error, "systemd could not be told");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
-/// A socket by its path, or by its name in the abstract space, with `@` before it (sd_notify(3)).
-fn socket_of(path: &OsStr) -> std::io::Result<SocketAddr> {
+/// Parses a socket path, or an abstract socket name prefixed with `@` (sd_notify(3)).
+fn notify_socket_address(path: &OsStr) -> std::io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = path.as_encoded_bytes().strip_prefix(b"@") {
         return <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name);
@@ -468,7 +471,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retentions_are_read_as_etcd_reads_them() {
+    fn retention_is_parsed_as_in_etcd() {
         let hours = |hours: u64| Some(Retention::Period { keep_ms: hours * 3_600_000 });
         let minutes = |minutes: u64| Some(Retention::Period { keep_ms: minutes * 60_000 });
         for (text, expected) in [

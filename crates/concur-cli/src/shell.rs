@@ -1,4 +1,4 @@
-//! What shells and manual readers want to know: `concur completions`, `concur man`.
+//! `concur completions` and `concur man`: shell completion scripts and manual pages.
 
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -6,40 +6,40 @@ use clap::{Args, Command};
 use clap_complete::Shell;
 use std::path::PathBuf;
 
-/// Print a script that completes commands and flags in a shell
+/// Print a shell completion script
 #[derive(Debug, Args)]
 pub(crate) struct Completions {
-    /// The shell
+    /// Target shell
     shell: Shell,
 }
 
 impl Completions {
-    /// `program` is what is told about.
-    pub(crate) fn run(self, mut program: Command) -> Outcome {
+    /// Prints the completion script for `root_command`.
+    pub(crate) fn run(self, mut root_command: Command) -> Outcome {
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut program, "concur", &mut script);
+        clap_complete::generate(self.shell, &mut root_command, "concur", &mut script);
         output::write(script)
     }
 }
 
-/// Print the manual page, or write a page for each command into a directory
+/// Print the manual page, or write one page per command to a directory
 #[derive(Debug, Args)]
 pub(crate) struct Man {
-    /// The directory for the pages [default: print the page of `concur`]
+    /// Output directory [default: print the page for `concur`]
     #[arg(long, env = "CONCUR_OUT", value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
 impl Man {
-    /// `program` is what is told about.
-    pub(crate) fn run(self, program: Command) -> Outcome {
-        let failed = |error: std::io::Error| Failure::new(Exit::Failure, format!("cannot write the manual: {error}"));
+    /// Renders the manual for `root_command`.
+    pub(crate) fn run(self, root_command: Command) -> Outcome {
+        let io_failure = |error: std::io::Error| Failure::new(Exit::Failure, format!("cannot write the manual: {error}"));
         if let Some(out) = self.out {
-            std::fs::create_dir_all(&out).map_err(failed)?;
-            return clap_mangen::generate_to(program, out).map_err(failed);
+            std::fs::create_dir_all(&out).map_err(io_failure)?;
+            return clap_mangen::generate_to(root_command, out).map_err(io_failure);
         }
         let mut page = Vec::new();
-        clap_mangen::Man::new(program).render(&mut page).map_err(failed)?;
+        clap_mangen::Man::new(root_command).render(&mut page).map_err(io_failure)?;
         output::write(page)
     }
 }

@@ -1,95 +1,95 @@
-//! `concur snapshot …` and `concur recover`: save a snapshot, restore a cluster from it, and the last resort after a loss of quorum.
+//! `concur snapshot …` and `concur recover`: save and restore snapshots, and recover from a permanent loss of quorum.
 //!
-//! A snapshot is checked as it arrives, and gets its name once it is complete and durable. Restoring and recovering work on the files of a
-//! stopped node.
+//! A snapshot is verified as it arrives, and renamed into place once it is complete and durable. Restore and recovery work on the files of
+//! a stopped node.
 
 mod save;
-mod show;
+mod summary;
 
-use crate::exit::{Exit, Failure, Outcome, Tone, say};
-use crate::output::Output;
-use crate::reach::endpoint;
+use crate::connection::endpoint;
+use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::output::OutputArgs;
 use crate::serve;
 use clap::{Args, Subcommand};
-use concur::offline::{self, FileOptions, Held, OfflineError, Restored};
+use concur::offline::{self, FileOptions, OfflineError, RestoredNamespace, SnapshotInfo};
 use concur::{Member, RunError, System};
 use save::Save;
 use serde_json::{Value, json};
-use show::{figures, forced_text, forced_value, namespace_of, rest, restored_text, restored_value, value};
 use std::path::{Path, PathBuf};
+use summary::{details, forced_json, forced_text, headline, namespace_of, restored_json, restored_text, summary_json};
 
-/// Save snapshots, check them, and restore a cluster from them
+/// Save, verify and restore snapshots
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
     /// Save a snapshot of a member's state
     Save(Save),
-    /// Check a snapshot, and show what it contains
+    /// Verify a snapshot and show its contents
     Status(Status),
-    /// Create the data directory of a new cluster's member from snapshots
+    /// Create a new cluster member's data directory from snapshots
     ///
-    /// Snapshots of Concur and of etcd (`etcdctl snapshot save`) are both accepted. Restore every member of the new cluster from the same files,
-    /// each with its own name and directory, and then start them with `concur serve` and the same members. The new cluster has its own
-    /// cluster ID, so that members of the old one cannot join it by mistake.
+    /// Accepts Concur snapshots and etcd snapshots (`etcdctl snapshot save`). Restore every member of the new cluster from the same files,
+    /// each with its own name and directory, then start them with `concur serve` and the same member list. The new cluster gets a new
+    /// cluster ID, so members of the old one cannot join it by mistake.
     Restore(Restore),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Status {
-    /// The snapshot file
+    /// Snapshot file
     file: PathBuf,
-    /// Do not check the SHA-256 at the end of an etcd snapshot: a file copied from a data directory has none
+    /// Skip the SHA-256 check of an etcd snapshot; a database copied from a data directory has no hash
     #[arg(long, env = "CONCUR_SKIP_HASH_CHECK")]
     skip_hash_check: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The snapshots, one for each namespace that does not start empty
+    /// Snapshot files, one per namespace; the other namespaces start empty
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     #[command(flatten)]
-    founder: Founder,
-    /// Do not check the SHA-256 at the end of an etcd snapshot: a file copied from a data directory has none
+    founder: NewMemberArgs,
+    /// Skip the SHA-256 check of an etcd snapshot; a database copied from a data directory has no hash
     #[arg(long, env = "CONCUR_SKIP_HASH_CHECK")]
     skip_hash_check: bool,
     #[command(flatten)]
-    raised: Raised,
+    raised: BumpRevisionArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-// Which member of which system is made, and where.
+// The flags that describe the member to create, its system and its data directory.
 #[derive(Debug, Args)]
-pub(crate) struct Founder {
-    /// The member's data directory, which must be empty or not exist [default: NAME.concur]
+pub(crate) struct NewMemberArgs {
+    /// Data directory, which must be empty or absent [default: NAME.concur]
     #[arg(long, env = "CONCUR_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
-    /// The member's name
+    /// Member name
     #[arg(long, env = "CONCUR_NAME", value_name = "NAME")]
     name: Option<String>,
-    /// The system's TOML file, the same as for `concur serve`
+    /// System file (TOML), the same as for `concur serve`
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE", conflicts_with_all = ["initial_cluster", "initial_advertise_peer_urls"])]
     config: Option<PathBuf>,
-    /// All members with their peer URLs
+    /// Initial members and their peer URLs
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER", value_name = "NAME=URL,…", value_delimiter = ',')]
     initial_cluster: Vec<String>,
-    /// The peer URL of a single member
+    /// Peer URL, for a single-member cluster
     #[arg(long, env = "CONCUR_INITIAL_ADVERTISE_PEER_URLS", value_parser = endpoint, value_name = "URL")]
     initial_advertise_peer_urls: Option<String>,
-    /// A token that distinguishes clusters with the same members
+    /// Token that distinguishes clusters with the same members
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", value_name = "TEXT")]
     initial_cluster_token: Option<String>,
-    /// The strategy, one of those that `concur strategies` lists; with --config, the file names it
+    /// Consensus strategy (see `concur strategies`); with --config, set it in the file
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME", conflicts_with = "config")]
     strategy: Option<String>,
 }
 
-// At which revision the store goes on.
+// The flags that set the revision at which the restored store continues.
 #[derive(Debug, Args)]
-pub(crate) struct Raised {
-    /// Raise the revision by this number, so that clients never see a revision twice
+pub(crate) struct BumpRevisionArgs {
+    /// Increase the revision by this amount, so that clients never see a revision twice
     #[arg(
         long,
         env = "CONCUR_BUMP_REVISION",
@@ -99,27 +99,27 @@ pub(crate) struct Raised {
         requires = "mark_compacted"
     )]
     pub(crate) bump_revision: u64,
-    /// Mark all revisions before the raised one as compacted, so that old watches end
+    /// Mark all revisions before the bumped revision as compacted, which cancels old watches
     #[arg(long, env = "CONCUR_MARK_COMPACTED", requires = "bump_revision")]
     mark_compacted: bool,
 }
 
-/// The last resort when a quorum is lost for good: make one node a new cluster
+/// Turn one node into a new cluster; the last resort after a permanent loss of quorum
 ///
-/// Works on the data directory of a stopped node. Writes that the lost members acknowledged and this node never received are lost.
+/// Operates on the data directory of a stopped node. Acknowledged writes that this node never received are lost.
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
     /// Make this node the only member in each of its namespaces
     #[arg(long, env = "CONCUR_FORCE_NEW_CLUSTER", required = true)]
     force_new_cluster: bool,
-    /// The data directory of the node
+    /// Data directory of the stopped node
     #[arg(long, env = "CONCUR_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: PathBuf,
     /// Confirm that acknowledged writes may be lost
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Snapshot {
@@ -134,17 +134,17 @@ impl Snapshot {
 
 impl Status {
     fn run(self) -> Outcome {
-        let bytes = std::fs::metadata(&self.file).map_err(|error| unreadable(&self.file, &error))?.len();
+        let bytes = std::fs::metadata(&self.file).map_err(|error| read_failure(&self.file, &error))?.len();
         let options = FileOptions { skip_hash: self.skip_hash_check, ..FileOptions::default() };
-        let held = offline::look(&self.file, options).map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
+        let contents = offline::inspect_file(&self.file, options).map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?;
         let file = self.file.display();
-        match &held {
-            Held::Concur(summary) => self.output.show(&value(summary, &self.file, bytes), |_| {
+        match &contents {
+            SnapshotInfo::Concur(summary) => self.output.print(&summary_json(summary, &self.file, bytes), |_| {
                 let namespace = namespace_of(summary).map(|name| format!("   {name}")).unwrap_or_default();
-                format!("{file} is intact{namespace}   {}\n{}", figures(summary, bytes), rest(summary))
+                format!("{file} is intact{namespace}   {}\n{}", headline(summary, bytes), details(summary))
             }),
-            Held::Etcd(summary) => self.output.show(&show::etcd_value(summary, &self.file, bytes), |_| {
-                format!("{file} is intact   {}\n{}", show::etcd_figures(summary, bytes), show::etcd_rest(summary))
+            SnapshotInfo::Etcd(summary) => self.output.print(&summary::etcd_json(summary, &self.file, bytes), |_| {
+                format!("{file} is intact   {}\n{}", summary::etcd_headline(summary, bytes), summary::etcd_details(summary))
             }),
         }
     }
@@ -152,30 +152,30 @@ impl Status {
 
 impl Restore {
     fn run(self) -> Outcome {
-        let taken = FileOptions { skip_hash: self.skip_hash_check, raise: self.raised.bump_revision };
-        let made = self.founder.make(&self.files, taken)?;
-        self.output.show(&made.value(), |_| made.text() + RESTORED_NEXT)
+        let file_options = FileOptions { skip_hash: self.skip_hash_check, raise: self.raised.bump_revision };
+        let member = self.founder.restore(&self.files, file_options)?;
+        self.output.print(&member.to_json(), |_| member.text() + RESTORE_NEXT_STEPS)
     }
 }
 
-const RESTORED_NEXT: &str =
+const RESTORE_NEXT_STEPS: &str =
     "next: restore every other member from the same files, then start all of them with `concur serve` and the same members\n";
 
-/// A member that was made.
-pub(crate) struct Made {
+/// A member whose data directory has been created.
+pub(crate) struct RestoredMember {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
-    /// How many members the system has.
-    pub(crate) members: usize,
-    restored: Vec<Restored>,
+    /// The number of members in the system.
+    pub(crate) member_count: usize,
+    restored: Vec<RestoredNamespace>,
 }
 
-impl Made {
-    pub(crate) fn value(&self) -> Value {
+impl RestoredMember {
+    pub(crate) fn to_json(&self) -> Value {
         json!({
             "name": self.name,
             "data_dir": self.data_dir.display().to_string(),
-            "namespaces": self.restored.iter().map(restored_value).collect::<Vec<_>>(),
+            "namespaces": self.restored.iter().map(restored_json).collect::<Vec<_>>(),
         })
     }
 
@@ -184,31 +184,31 @@ impl Made {
     }
 }
 
-impl Founder {
-    /// Makes the member's data directory from files.
-    pub(crate) fn make(&self, files: &[PathBuf], taken: FileOptions) -> Outcome<Made> {
+impl NewMemberArgs {
+    /// Creates the member's data directory from snapshot files.
+    pub(crate) fn restore(&self, files: &[PathBuf], file_options: FileOptions) -> Outcome<RestoredMember> {
         let system = self.system()?;
         let name = match (&self.name, &system.members[..]) {
             (Some(name), _) => name.clone(),
             (None, [only]) => only.name.clone(),
-            (None, _) => return Err(Failure::new(Exit::Usage, "the system has several members: say with --name which one to create")),
+            (None, _) => return Err(Failure::new(Exit::Usage, "the system has several members: specify the one to create with --name")),
         };
-        let restored = system.restore(&name, self.data_dir.clone(), files, taken).map_err(failure)?;
+        let restored = system.restore(&name, self.data_dir.clone(), files, file_options).map_err(offline_failure)?;
         let data_dir = self.data_dir.clone().unwrap_or_else(|| system.data_dir_of(&name));
-        Ok(Made { name, data_dir, members: system.members.len(), restored })
+        Ok(RestoredMember { name, data_dir, member_count: system.members.len(), restored })
     }
 
-    /// The system that is to go on from the files.
+    /// Builds the system of the restored cluster.
     fn system(&self) -> Outcome<System> {
         let mut system = match &self.config {
-            Some(file) => serve::system_of_file(file)?,
+            Some(file) => serve::system_from_file(file)?,
             None => {
-                let mut members = serve::members_of(&self.initial_cluster)?;
+                let mut members = serve::parse_initial_cluster(&self.initial_cluster)?;
                 if members.is_empty() {
                     let peer = self.initial_advertise_peer_urls.as_deref().unwrap_or("127.0.0.1:2380");
                     members.push(Member::new(self.name.as_deref().unwrap_or("default"), peer, ""));
                 }
-                let decision_making = serve::decision_making_of(self.strategy.as_deref())?;
+                let decision_making = serve::parse_strategy(self.strategy.as_deref())?;
                 System { quorum_size: members.len(), members, decision_making, data_dir: PathBuf::new(), ..System::default() }
             }
         };
@@ -219,30 +219,30 @@ impl Founder {
     }
 }
 
-const AT_STAKE: &str = "\
-this makes one node a cluster of its own, without a quorum. Use it only if the quorum is lost permanently:
-- writes that the lost members acknowledged and this node never received are lost, and nobody can tell which
-- lost members that start again on their old data and cannot reach this one may continue the old cluster: two histories
-If you can bring back a quorum, or the data directory of one lost member, do that instead: then nothing is lost. If several nodes survived,
-run this on a copy of each, and use the one with the highest epoch, then the highest revision. Copy the data directory first";
+const DATA_LOSS_WARNING: &str = "\
+this turns one node into a new cluster, without a quorum. Use it only if the quorum is lost permanently:
+- acknowledged writes that this node never received are lost, and there is no way to tell which
+- lost members that restart on their old data and cannot reach this node may continue the old cluster, causing a split brain
+If you can restore a quorum, or the data directory of one lost member, do that instead: then nothing is lost. If several nodes survived,
+run this on a copy of each, and use the one with the highest epoch, then the highest revision. Back up the data directory first";
 
 impl Recover {
     pub(crate) fn run(self) -> Outcome {
         if !self.yes {
-            let what = format!("nothing was changed, because --yes is missing: {AT_STAKE}. Then add --yes");
-            return Err(Failure::new(Exit::Usage, what));
+            let message = format!("nothing was changed, because --yes is missing: {DATA_LOSS_WARNING}. Then add --yes");
+            return Err(Failure::new(Exit::Usage, message));
         }
-        say(Tone::Note, AT_STAKE);
-        let forced = offline::go_on_alone(&self.data_dir, concur::find).map_err(|error| failure(error.into()))?;
+        print_message(MessageKind::Note, DATA_LOSS_WARNING);
+        let forced = offline::recover_as_sole_member(&self.data_dir, concur::find).map_err(|error| offline_failure(error.into()))?;
         let value = json!({
             "data_dir": self.data_dir.display().to_string(),
-            "namespaces": forced.iter().map(|forced| forced_value(&self.data_dir, forced)).collect::<Vec<_>>(),
+            "namespaces": forced.iter().map(|forced| forced_json(&self.data_dir, forced)).collect::<Vec<_>>(),
         });
-        self.output.show(&value, |_| forced_text(&self.data_dir, &forced))
+        self.output.print(&value, |_| forced_text(&self.data_dir, &forced))
     }
 }
 
-fn failure(error: RunError) -> Failure {
+fn offline_failure(error: RunError) -> Failure {
     let exit = match &error {
         RunError::Offline(OfflineError::Node(error)) if error.is_etcd_directory() => Exit::Invalid,
         RunError::Offline(OfflineError::Node(_)) | RunError::Node { .. } | RunError::Io { .. } => Exit::Failure,
@@ -251,10 +251,10 @@ fn failure(error: RunError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-fn cannot(what: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format!("cannot {what} {}: {error}", path.display()))
+fn io_failure(message: &str, path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Failure, format!("cannot {message} {}: {error}", path.display()))
 }
 
-fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+fn read_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Invalid, format!("cannot read {}: {error}", path.display()))
 }

@@ -1,7 +1,7 @@
-//! `concur strategies`: the registry.
+//! `concur strategies`: lists the registered strategies.
 
 use crate::exit::Outcome;
-use crate::output::{Output, Table};
+use crate::output::{OutputArgs, Table};
 use clap::Args;
 use concur_core::{Family, Ordering, Phase, ReplicaSet, Strategy};
 use serde_json::{Value, json};
@@ -11,20 +11,20 @@ use std::fmt::Write;
 #[derive(Debug, Args)]
 pub(crate) struct Strategies {
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 impl Strategies {
     pub(crate) fn run(self) -> Outcome {
-        let value = Value::Array(concur::registry().iter().map(value).collect());
-        self.output.show(&value, text)
+        let value = Value::Array(concur::registry().iter().map(strategy_json).collect());
+        self.output.print(&value, strategies_text)
     }
 }
 
-/// Numbers of voters for which quorums are shown.
-const SIZES: [usize; 3] = [3, 5, 7];
+/// The voter counts for which quorum sizes are shown.
+const VOTER_COUNTS: [usize; 3] = [3, 5, 7];
 
-fn family(family: Family) -> &'static str {
+fn family_name(family: Family) -> &'static str {
     match family {
         Family::Classic => "classic",
         Family::Leadership => "leadership",
@@ -33,16 +33,16 @@ fn family(family: Family) -> &'static str {
     }
 }
 
-fn order(order: Ordering) -> &'static str {
+fn order_name(order: Ordering) -> &'static str {
     match order {
         Ordering::Total => "total",
         Ordering::Partial => "partial",
     }
 }
 
-fn value(strategy: &Strategy) -> Value {
+fn strategy_json(strategy: &Strategy) -> Value {
     let traits = &strategy.traits;
-    let sizes = SIZES.map(|voters| {
+    let sizes = VOTER_COUNTS.map(|voters| {
         let quorums = (strategy.quorums)(ReplicaSet::first(voters));
         json!({
             "voters": voters,
@@ -55,8 +55,8 @@ fn value(strategy: &Strategy) -> Value {
     json!({
         "name": traits.name,
         "title": traits.title,
-        "family": family(traits.family),
-        "order": order(traits.order),
+        "family": family_name(traits.family),
+        "order": order_name(traits.order),
         "leader": traits.has_leader,
         "quorums": traits.quorums,
         "delays": traits.delays,
@@ -68,8 +68,8 @@ fn value(strategy: &Strategy) -> Value {
     })
 }
 
-/// A row each of what can be counted, then a paragraph each of when to choose it.
-fn text(wide: bool) -> String {
+/// Formats a table of the strategies' properties, followed by guidance on when to choose each.
+fn strategies_text(wide: bool) -> String {
     let mut table = Table::new(&["NAME", "FAMILY", "ORDER", "LEADER", "QUORUM", "FAST", "SURVIVES", "DELAYS", "READS"]);
     for strategy in concur::registry() {
         let traits = &strategy.traits;
@@ -77,43 +77,43 @@ fn text(wide: bool) -> String {
         let leader = if traits.has_leader { "one" } else { "none" };
         table.row([
             traits.name.to_owned(),
-            family(traits.family).to_owned(),
-            order(traits.order).to_owned(),
+            family_name(traits.family).to_owned(),
+            order_name(traits.order).to_owned(),
             leader.to_owned(),
             quorum_sizes(strategy, Phase::Accept),
             fast,
-            each_size(|voters| (strategy.quorums)(ReplicaSet::first(voters)).tolerates()),
-            gist(traits.delays).to_owned(),
-            gist(traits.reads).to_owned(),
+            format_per_voter_count(|voters| (strategy.quorums)(ReplicaSet::first(voters)).tolerates()),
+            first_clause(traits.delays).to_owned(),
+            first_clause(traits.reads).to_owned(),
         ]);
     }
-    let sizes = each_size(|voters| voters);
+    let sizes = format_per_voter_count(|voters| voters);
     let mut text = format!(
-        "{}\nQUORUM, FAST (a decision in one round trip) and SURVIVES (losses): of {sizes} voters. DELAYS: of messages, until a client at a \
-         replica has its answer.\n",
+        "{}\nQUORUM, FAST (one-round-trip quorum) and SURVIVES (failures tolerated) are for {sizes} voters. DELAYS counts message delays \
+         until a client at a replica gets its reply.\n",
         table.text()
     );
     for strategy in concur::registry() {
         text.push('\n');
-        text.push_str(&paragraph(strategy, wide));
+        text.push_str(&guidance_text(strategy, wide));
     }
     text
 }
 
-/// What a text says before it goes into detail.
-fn gist(text: &str) -> &str {
+/// Returns the text before the first colon.
+fn first_clause(text: &str) -> &str {
     text.split(':').next().unwrap_or(text)
 }
 
 fn quorum_sizes(strategy: &Strategy, phase: Phase) -> String {
-    each_size(|voters| (strategy.quorums)(ReplicaSet::first(voters)).size(phase))
+    format_per_voter_count(|voters| (strategy.quorums)(ReplicaSet::first(voters)).size(phase))
 }
 
-fn each_size(of: impl Fn(usize) -> usize) -> String {
-    SIZES.map(|voters| of(voters).to_string()).join(" ")
+fn format_per_voter_count(value_for: impl Fn(usize) -> usize) -> String {
+    VOTER_COUNTS.map(|voters| value_for(voters).to_string()).join(" ")
 }
 
-fn paragraph(strategy: &Strategy, wide: bool) -> String {
+fn guidance_text(strategy: &Strategy, wide: bool) -> String {
     let traits = &strategy.traits;
     let mut text = format!("{}, {}\n", traits.name, traits.title);
     let mut line = |name: &str, value: &str| {
@@ -130,8 +130,11 @@ fn paragraph(strategy: &Strategy, wide: bool) -> String {
     text
 }
 
-/// The strategy with this name or title, in any letter case and with any separators.
+/// Finds a strategy by name or title, ignoring case and separators.
 pub(crate) fn find(name: &str) -> Option<Strategy> {
-    let letters = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
-    concur::registry().iter().copied().find(|strategy| [strategy.traits.name, strategy.traits.title].map(letters).contains(&letters(name)))
+    let normalize = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
+    concur::registry()
+        .iter()
+        .copied()
+        .find(|strategy| [strategy.traits.name, strategy.traits.title].map(normalize).contains(&normalize(name)))
 }

@@ -1,11 +1,11 @@
-//! `concur txn`: a transaction of conditions and two lists of operations.
+//! `concur txn`: runs a transaction of conditions and two lists of operations.
 
-mod words;
+mod syntax;
 
+use crate::connection::{ConnectArgs, RequestKind, block_on, client};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{Output, readable};
-use crate::reach::{Asked, Reach, client, wait};
-use crate::store::{Stamp, Store, etcd_stamp, pair_value};
+use crate::output::{OutputArgs, escape_bytes};
+use crate::store::{Stamp, Store, etcd_stamp, key_value_json};
 use clap::Args;
 use concur_core::Freshness;
 use concur_proto::etcdserverpb as pb;
@@ -13,30 +13,30 @@ use concur_proto::etcdserverpb::kv_client::KvClient;
 use pb::response_op::Response;
 use serde_json::{Value, json};
 use std::fmt::Write;
-use words::{compare, operation};
+use syntax::{parse_condition, parse_operation};
 
-/// Run a transaction: compare, then do one of two lists of operations atomically
+/// Run a transaction: evaluate conditions, then apply one of two lists of operations atomically
 #[derive(Debug, Args)]
-#[command(after_help = WORDS)]
+#[command(after_help = SYNTAX_HELP)]
 pub(crate) struct Txn {
-    /// A condition; the transaction succeeds if all of them hold
-    #[arg(long = "if", env = "CONCUR_IF", value_parser = compare, value_name = "CONDITION")]
+    /// Condition; the transaction succeeds if all conditions hold
+    #[arg(long = "if", env = "CONCUR_IF", value_parser = parse_condition, value_name = "CONDITION")]
     conditions: Vec<pb::Compare>,
-    /// An operation for when all conditions hold
-    #[arg(long = "then", env = "CONCUR_THEN", value_parser = operation, value_name = "OPERATION")]
+    /// Operation to apply if all conditions hold
+    #[arg(long = "then", env = "CONCUR_THEN", value_parser = parse_operation, value_name = "OPERATION")]
     success: Vec<pb::RequestOp>,
-    /// An operation for when they do not
-    #[arg(long = "else", env = "CONCUR_ELSE", value_parser = operation, value_name = "OPERATION")]
+    /// Operation to apply otherwise
+    #[arg(long = "else", env = "CONCUR_ELSE", value_parser = parse_operation, value_name = "OPERATION")]
     failure: Vec<pb::RequestOp>,
     #[command(flatten)]
-    reach: Reach,
+    reach: ConnectArgs,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-const WORDS: &str = "Conditions:  value KEY = VALUE    version KEY > N    create KEY != N    mod KEY < N    lease KEY = ID\n\
+const SYNTAX_HELP: &str = "Conditions:  value KEY = VALUE    version KEY > N    create KEY != N    mod KEY < N    lease KEY = ID\n\
                      Operations:  put KEY VALUE        get KEY [END]      del KEY [END]\n\
-                     Words with spaces stand in double quotes. Each flag may be repeated.\n\n\
+                     Put arguments that contain spaces in double quotes. Each flag may be repeated.\n\n\
                      Example: concur txn --if 'version lock = 0' --then 'put lock \"held by a\"' --else 'get lock'";
 
 impl Txn {
@@ -44,18 +44,18 @@ impl Txn {
         if self.success.is_empty() && self.failure.is_empty() {
             return Err(Failure::new(Exit::Usage, "the transaction has no operations: add --then or --else"));
         }
-        wait(async {
-            let link = self.reach.connect().await?;
+        block_on(async {
+            let connection = self.reach.connect().await?;
             let txn = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
-            let answer = link.answer(Asked::Write, client!(KvClient, link).txn(txn)).await?;
+            let answer = connection.call(RequestKind::Write, client!(KvClient, connection).txn(txn)).await?;
             let stamp = etcd_stamp(Freshness::Strong, answer.header.as_ref());
-            let stamp = Store::Etcd(link).shown(&self.output, stamp).await;
+            let stamp = Store::Etcd(connection).stamp_to_print(&self.output, stamp).await;
             let value = json!({
                 "succeeded": answer.succeeded,
-                "results": answer.responses.iter().map(result_value).collect::<Vec<_>>(),
-                "stamp": stamp.as_ref().map(Stamp::value),
+                "results": answer.responses.iter().map(result_json).collect::<Vec<_>>(),
+                "stamp": stamp.as_ref().map(Stamp::to_json),
             });
-            self.output.show(&value, |_| {
+            self.output.print(&value, |_| {
                 let mut text = format!("{}\n", if answer.succeeded { "the conditions hold" } else { "the conditions do not hold" });
                 answer.responses.iter().for_each(|response| result_text(response, &mut text));
                 text + &stamp.as_ref().map(Stamp::text).unwrap_or_default()
@@ -68,12 +68,12 @@ fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-fn result_value(result: &pb::ResponseOp) -> Value {
+fn result_json(result: &pb::ResponseOp) -> Value {
     match &result.response {
         Some(Response::ResponsePut(put)) => json!({ "put": { "revision": revision(put.header.as_ref()) } }),
         Some(Response::ResponseDeleteRange(delete)) => json!({ "del": { "deleted": delete.deleted } }),
         Some(Response::ResponseRange(range)) => {
-            json!({ "get": { "kvs": range.kvs.iter().map(pair_value).collect::<Vec<_>>(), "count": range.count } })
+            json!({ "get": { "kvs": range.kvs.iter().map(key_value_json).collect::<Vec<_>>(), "count": range.count } })
         }
         Some(Response::ResponseTxn(_)) | None => Value::Null,
     }
@@ -85,7 +85,7 @@ fn result_text(result: &pb::ResponseOp, text: &mut String) {
         Some(Response::ResponseDeleteRange(delete)) => writeln!(text, "deleted {}", delete.deleted),
         Some(Response::ResponseRange(range)) if range.kvs.is_empty() => writeln!(text, "got nothing"),
         Some(Response::ResponseRange(range)) => {
-            range.kvs.iter().try_for_each(|kv| writeln!(text, "got {}  {}", readable(&kv.key), readable(&kv.value)))
+            range.kvs.iter().try_for_each(|kv| writeln!(text, "got {}  {}", escape_bytes(&kv.key), escape_bytes(&kv.value)))
         }
         Some(Response::ResponseTxn(_)) | None => Ok(()),
     };

@@ -1,11 +1,13 @@
-//! Two clients want one lock. Whoever has it shows its fencing token to what the lock protects, which refuses an older one.
+//! Two clients compete for a lock. The holder presents its fencing token to the protected resource, which rejects older tokens.
 //!
-//! cargo run --example lock [ENDPOINT...]     (without endpoints against a cluster in this program)
+//! `cargo run --example lock [ENDPOINT...]`
+//!
+//! Without endpoints, the example starts an in-process cluster.
 
 use concur_client::{FencingToken, Options, Store};
 use std::time::Duration;
 
-/// What the lock protects; it might be a disk, or a service elsewhere.
+/// The protected resource, such as a disk or a remote service.
 #[derive(Default)]
 struct Printer {
     newest: Option<FencingToken>,
@@ -14,7 +16,7 @@ struct Printer {
 impl Printer {
     fn print(&mut self, token: FencingToken, text: &str) -> Result<(), String> {
         if self.newest.is_some_and(|newest| token < newest) {
-            return Err(format!("{token} is older than what was seen: somebody else holds the lock"));
+            return Err(format!("fencing token {token} is stale: another client holds the lock"));
         }
         self.newest = Some(token);
         println!("{token}: {text}");
@@ -33,19 +35,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (ann, bob) = (Store::open(options.clone())?, Store::open(options)?);
     let mut printer = Printer::default();
 
-    // If Ann's program dies, somebody else has the lock after ten seconds.
+    // If Ann's process dies, another client can acquire the lock after ten seconds.
     let ann = ann.lock("locks/printer", Duration::from_secs(10)).await?;
     printer.print(ann.token(), "Ann was here")?;
     assert!(bob.try_lock("locks/printer", Duration::from_secs(10)).await?.is_none());
 
     let old = ann.token();
-    let waits = bob.lock("locks/printer", Duration::from_secs(10));
-    let (released, bob) = tokio::join!(ann.release(), waits);
+    let acquire = bob.lock("locks/printer", Duration::from_secs(10));
+    let (released, bob) = tokio::join!(ann.release(), acquire);
     (released?, assert!(old < bob.as_ref().map_err(Clone::clone)?.token()));
     let bob = bob?;
     printer.print(bob.token(), "and so was Bob")?;
 
-    // Had Ann's program stood still while her lock ended, it would learn it here.
+    // If Ann's process had been paused while her lock expired, the fencing token would stop her here.
     assert!(printer.print(old, "Ann again").is_err());
     bob.release().await?;
     if let Some(cluster) = cluster {

@@ -1,6 +1,8 @@
-//! Follows the keys below a prefix, whichever member serves it: first what is there, then every change once and in order.
+//! Watches the keys under a prefix through any member: prints the current values, then every change exactly once and in order.
 //!
-//! cargo run --example watch [ENDPOINT...]     (without endpoints against a cluster in this program)
+//! `cargo run --example watch [ENDPOINT...]`
+//!
+//! Without endpoints, the example starts an in-process cluster.
 
 use concur_client::kv::RangeQuery;
 use concur_client::{Level, Options, Store, Watch};
@@ -16,26 +18,26 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Store::open(Options { timeout: Duration::from_secs(30), ..Options::new(endpoints) })?;
     store.put("config/colour", "green").await?;
 
-    // Everything from `config/` up to the key behind the last that begins so.
+    // All keys with the prefix `config/`: the range end is the prefix with its last byte incremented.
     let (key, range_end) = ("config/", "config0");
-    let there =
+    let initial =
         store.range(Level::Strong, RangeQuery { key: key.into(), range_end: range_end.into(), ..RangeQuery::default() }).await?.value;
-    for kv in &there.kvs {
+    for kv in &initial.kvs {
         println!("{} is {}", String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
     }
-    let next = u64::try_from(there.revision.0)? + 1;
-    let mut watching = store.watch(Watch { key: key.into(), range_end: range_end.into(), revision: next, ..Watch::default() }).await?;
+    let next = u64::try_from(initial.revision.0)? + 1;
+    let mut watcher = store.watch(Watch { key: key.into(), range_end: range_end.into(), revision: next, ..Watch::default() }).await?;
 
     store.put("config/colour", "blue").await?;
     store.delete("config/colour").await?;
-    let mut left = 2;
-    while left > 0 {
-        for change in watching.next().await? {
+    let mut remaining = 2;
+    while remaining > 0 {
+        for change in watcher.next().await? {
             match change.value {
                 Some(value) => println!("{} becomes {}", String::from_utf8_lossy(&change.key), String::from_utf8_lossy(&value)),
                 None => println!("{} is deleted", String::from_utf8_lossy(&change.key)),
             }
-            left -= 1;
+            remaining -= 1;
         }
     }
     if let Some(cluster) = cluster {

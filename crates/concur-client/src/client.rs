@@ -1,12 +1,12 @@
-//! One namespace, through whichever member answers.
+//! [`Client`]: access to one namespace through any available member.
 
-use crate::error::{ClientError, Verdict, judge, said};
-use crate::members::{Members, Place, Speaks};
-use crate::past::Past;
-use crate::retry::{Budget, backoff};
-use crate::session::{Numbered, Sessions};
+use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
+use crate::members::{MemberClient, MemberIndex, Members};
+use crate::retry::{RetryBudget, backoff};
+use crate::session::{SequenceGuard, SessionManager};
+use crate::token_tracker::TokenTracker;
 use bytes::Bytes;
-use concur_core::{Freshness, Level, OtherHistory, ReadToken};
+use concur_core::{Freshness, HistoryMismatch, Level, ReadToken};
 use concur_proto::concur::v1 as pb;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,30 +14,30 @@ use tokio::sync::Semaphore;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-/// Options of a client. Write a literal that ends in `..Options::default()`, or begin with [`Options::new`].
+/// Options of a client. Use a struct literal that ends in `..Options::default()`, or start from [`Options::new`].
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The members, each as `host:port`, or `https://host:port` for TLS. The client uses the first that answers.
+    /// The members, each as `host:port`, or `https://host:port` for TLS. The client uses the first that responds.
     pub endpoints: Vec<String>,
     /// The namespace; if empty, the default one.
     pub namespace: String,
-    /// The token of a user, if the cluster has authentication enabled. `Authenticate` of the etcd API returns it.
+    /// The user's auth token, if the cluster has authentication enabled. The etcd API's `Authenticate` returns it.
     pub token: String,
-    /// The timeout of a request, with all its attempts.
+    /// The timeout of a request, including all its attempts.
     pub timeout: Duration,
     /// The timeout of one attempt, after which the client tries another member.
     pub attempt_time_max: Duration,
-    /// The wait before the first retry. It doubles with each retry.
+    /// The backoff before the first retry. It doubles with each retry.
     pub backoff_min: Duration,
-    /// The longest wait before a retry.
+    /// The maximum backoff.
     pub backoff_max: Duration,
-    /// The retry budget: how many retries may be made at once. Every five requests and every tenth of a second add one.
+    /// The retry budget: the maximum burst of retries. It refills by one per five requests and by one per tenth of a second.
     pub retries_max: u32,
-    /// How many commands may be in flight. More wait for their turn.
+    /// The maximum number of commands in flight. Further commands wait.
     pub in_flight_max: usize,
-    /// The largest answer that the client accepts.
+    /// The maximum size of a response.
     pub answer_bytes_max: usize,
-    /// TLS: the trusted authorities and the client certificate.
+    /// TLS settings: the trusted CAs and the client certificate.
     pub dialer: concur_tls::Dialer,
 }
 
@@ -60,22 +60,22 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The defaults with these members.
+    /// The default options with these endpoints.
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
     }
 }
 
-/// What a caller asks of a read.
+/// Options of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReadOptions {
-    /// The level; if `None`, the `reads` of the namespace.
+    /// The read level; if `None`, the namespace's `reads` setting.
     pub level: Option<Freshness>,
-    /// Whether a member may answer at the level `eventual` if it cannot serve the level in time.
+    /// Whether a member may fall back to the level `eventual` if it cannot serve the requested level in time.
     pub degrade: bool,
 }
 
-/// How fresh an answer is, and who gave it.
+/// The freshness of a response, and the member that served it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamp {
     /// The level served; [`Level::Eventual`] stands for every level below strong.
@@ -84,9 +84,9 @@ pub struct Stamp {
     pub namespace: String,
     /// The epoch of the configuration in which it was served.
     pub epoch: u64,
-    /// How many commands the answering member had applied.
+    /// The number of commands that the responding member had applied.
     pub position: u64,
-    /// The ID of the member that answered.
+    /// The ID of the responding member.
     pub node: u64,
     /// The member's name.
     pub name: String,
@@ -94,123 +94,154 @@ pub struct Stamp {
     pub region: String,
 }
 
-/// An answer and its freshness.
+/// A response and its freshness.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamped<T> {
-    /// The answer.
+    /// The response.
     pub value: T,
     /// Its freshness.
     pub stamp: Stamp,
 }
 
-/// A client of one namespace. Clones share the session, the connections and the budget, and what they have seen.
+/// A client of one namespace. Clones share the session, the connections, the retry budget and the read token.
 #[derive(Debug, Clone)]
 pub struct Client {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) inner: Arc<ClientInner>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ClientInner {
     pub(crate) options: Options,
     pub(crate) members: Members,
-    sessions: Sessions,
-    pub(crate) past: Past,
-    budget: Budget,
-    turns: Semaphore,
+    sessions: SessionManager,
+    pub(crate) token_tracker: TokenTracker,
+    budget: RetryBudget,
+    in_flight_permits: Semaphore,
 }
 
-/// The metadata by which a read leaves its level to the namespace, and by which the answer names it.
-const LEVEL: &str = "concur-level";
+/// The metadata key with which a read requests the namespace's level, and with which the response reports the level served.
+const LEVEL_METADATA_KEY: &str = "concur-level";
 
-/// How much longer than an attempt's time to wait for the member to say that it was up.
-const GRACE: Duration = Duration::from_millis(200);
+/// The extra time allowed after an attempt's deadline, for the member to report the timeout itself.
+const TIMEOUT_GRACE: Duration = Duration::from_millis(200);
 
 impl Client {
-    /// Creates a client, which connects with its first request. Must be called on a tokio runtime.
+    /// Creates a client, which connects on its first request. Must be called on a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Options`] if there is no endpoint, an endpoint or the token is invalid, or a timeout or `in_flight_max` is zero.
     pub fn open(options: Options) -> Result<Self, ClientError> {
         if options.timeout.is_zero() || options.attempt_time_max.is_zero() || options.in_flight_max == 0 {
             return Err(ClientError::Options("`timeout`, `attempt_time_max` and `in_flight_max` must be greater than zero".into()));
         }
-        let shared = Shared {
+        let shared = ClientInner {
             members: Members::new(&options.endpoints, &options.token, options.attempt_time_max, &options.dialer)?,
-            sessions: Sessions::new(),
-            past: Past::default(),
-            budget: Budget::new(options.retries_max),
-            turns: Semaphore::new(options.in_flight_max.min(Semaphore::MAX_PERMITS)),
+            sessions: SessionManager::new(),
+            token_tracker: TokenTracker::default(),
+            budget: RetryBudget::new(options.retries_max),
+            in_flight_permits: Semaphore::new(options.in_flight_max.min(Semaphore::MAX_PERMITS)),
             options,
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { inner: Arc::new(shared) })
     }
 
-    /// Applies a command to the namespace's state machine exactly once, even if the client has to send it again.
+    /// Applies a command to the namespace's state machine exactly once, even if the client has to resend it.
+    ///
+    /// # Errors
+    ///
+    /// - [`ClientError::NotDone`] if the timeout or the retry budget ran out and the command was not applied.
+    /// - [`ClientError::Unknown`] if the command may have been applied, or may still be.
+    /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help.
     pub async fn execute(&self, command: Bytes) -> Result<Stamped<Bytes>, ClientError> {
-        let deadline = Instant::now() + self.shared.options.timeout;
-        let turn = tokio::time::timeout_at(deadline.into(), self.shared.turns.acquire()).await;
-        let _turn =
-            turn.map_err(|_| ClientError::NotDone("other commands in flight took all of `in_flight_max` until the timeout".into()))?;
+        let deadline = Instant::now() + self.inner.options.timeout;
+        let permit = tokio::time::timeout_at(deadline.into(), self.inner.in_flight_permits.acquire()).await;
+        let _permit = permit.map_err(|_| {
+            ClientError::NotDone("the request timed out waiting for a slot: `in_flight_max` commands were already in flight".into())
+        })?;
         loop {
-            let numbered = self.number(deadline).await?;
-            match self.send(&numbered, &command, deadline).await? {
-                Sent::Answered(reply) => return self.stamped(reply.reply, reply.stamp).map(|(stamped, _)| stamped),
-                Sent::NoSession => self.shared.sessions.lost(numbered.session),
-                Sent::OtherHistory => self.shared.past.void(),
+            let sequence = self.acquire_sequence_number(deadline).await?;
+            match self.send(&sequence, &command, deadline).await? {
+                SendOutcome::Replied(reply) => return self.record_response(reply.reply, reply.stamp).map(|(stamped, _)| stamped),
+                SendOutcome::NoSession => self.inner.sessions.mark_lost(sequence.session),
+                SendOutcome::HistoryMismatch => self.inner.token_tracker.invalidate(),
             }
         }
     }
 
-    /// Reads from the namespace's state machine, at a [`Level`] or a [`Freshness`]. The answer is never older than that.
+    /// Reads from the namespace's state machine at a [`Level`] or a [`Freshness`]. The response is never staler than that level allows.
+    ///
+    /// # Errors
+    ///
+    /// As for [`read_with`](Self::read_with).
     pub async fn read(&self, level: impl Into<Freshness>, query: Bytes) -> Result<Stamped<Bytes>, ClientError> {
         self.read_with(ReadOptions { level: Some(level.into()), degrade: false }, query).await.map(|(stamped, _)| stamped)
     }
 
-    /// Reads, and takes an older answer if the member cannot give a fresh one within an attempt. Returns the level served too.
-    pub async fn read_or_older(&self, level: impl Into<Freshness>, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
+    /// Reads, and accepts a staler response if the member cannot serve the level within one attempt. Also returns the level served.
+    ///
+    /// # Errors
+    ///
+    /// As for [`read_with`](Self::read_with).
+    pub async fn read_or_degrade(&self, level: impl Into<Freshness>, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
         self.read_with(ReadOptions { level: Some(level.into()), degrade: true }, query).await
     }
 
-    /// What this client has seen and written. It can be handed on as text; whoever gives it to [`Client::see`] misses nothing of it.
+    /// The positions that this client has read and written. The token can be passed as text to another client's [`Client::merge_token`],
+    /// which then sees at least as much.
     pub fn token(&self) -> ReadToken {
-        self.shared.past.token()
+        self.inner.token_tracker.token()
     }
 
-    /// From now on, reads at the levels `causal` and `monotonic` see at least what this token names.
-    pub fn see(&self, token: &ReadToken) -> Result<(), OtherHistory> {
-        self.shared.past.join(token)
+    /// Merges a read token. Later reads at the levels `causal` and `monotonic` see at least its positions.
+    ///
+    /// # Errors
+    ///
+    /// [`HistoryMismatch`] if the token belongs to a different cluster or history than this client's.
+    pub fn merge_token(&self, token: &ReadToken) -> Result<(), HistoryMismatch> {
+        self.inner.token_tracker.merge(token)
     }
 
-    /// Forgets what this client has seen. Needed after the cluster was restored: until then, reads that rest on it are refused.
-    pub fn forget(&self) {
-        self.shared.past.forget();
+    /// Clears this client's read token. Call it after the cluster was restored: until then, reads that depend on the token are rejected.
+    pub fn reset_token(&self) {
+        self.inner.token_tracker.reset();
     }
 
-    /// Reads as `options` say; with the default ones, at the namespace's level. Returns the level served too.
+    /// Reads with the given options; the defaults use the namespace's level. Also returns the level served.
+    ///
+    /// # Errors
+    ///
+    /// - [`ClientError::NotDone`] if the timeout or the retry budget ran out.
+    /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help, for example because the read token belongs to
+    ///   another history.
     pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
         let level = options.level.unwrap_or(Freshness::Strong);
-        let deadline = Instant::now() + self.shared.options.timeout;
-        let mut tries = Tries::new(&self.shared, deadline, false);
+        let deadline = Instant::now() + self.inner.options.timeout;
+        let mut attempts = Attempts::new(&self.inner, deadline, false);
         loop {
             let mut request = Request::new(pb::ReadRequest {
-                namespace: self.shared.options.namespace.clone(),
-                level: wire_level(level) as i32,
-                // The namespace's level may rest on the token.
-                token: self.shared.past.of_read(options.level.unwrap_or(Freshness::Causal)),
+                namespace: self.inner.options.namespace.clone(),
+                level: level_to_proto(level) as i32,
+                // The namespace's level may depend on the token.
+                token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Freshness::Causal)),
                 staleness_ms_max: if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 },
                 query: query.clone(),
-                deadline_ms: tries.attempt_ms()?,
+                deadline_ms: attempts.attempt_timeout_ms()?,
                 degrade: options.degrade,
             });
             if options.level.is_none() {
-                request.metadata_mut().insert(LEVEL, MetadataValue::from_static("namespace"));
+                request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("namespace"));
             }
-            match tries.attempt(async |mut member| member.read(request).await).await {
+            match attempts.attempt(async |mut member| member.read(request).await).await {
                 Ok(response) => {
-                    let level = response.metadata().get(LEVEL).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(level);
+                    let level =
+                        response.metadata().get(LEVEL_METADATA_KEY).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(level);
                     let reply = response.into_inner();
-                    let (stamped, served) = self.stamped(reply.answer, reply.stamp)?;
-                    // A member of an earlier release serves what it does not know strongly, and says so.
-                    return Ok((stamped, if wire_level(level) == served { level } else { of_wire(served) }));
+                    let (stamped, served) = self.record_response(reply.answer, reply.stamp)?;
+                    // A member of an earlier release serves an unknown level as a strong read, and reports that.
+                    return Ok((stamped, if level_to_proto(level) == served { level } else { level_from_proto(served) }));
                 }
-                Err(status) => tries.failed(&status).await?,
+                Err(status) => attempts.handle_failure(&status).await?,
             }
         }
     }
@@ -218,159 +249,161 @@ impl Client {
     /// The status of each member, by its endpoint.
     pub async fn status(&self) -> Vec<(String, Result<pb::StatusReply, ClientError>)> {
         let mut all = Vec::new();
-        let time_max = self.shared.options.attempt_time_max;
-        for (address, mut member) in self.shared.members.all(self.shared.options.answer_bytes_max) {
-            let answer = tokio::time::timeout(time_max, member.status(pb::StatusRequest {})).await;
-            let said = match answer {
+        let time_max = self.inner.options.attempt_time_max;
+        for (address, mut member) in self.inner.members.all(self.inner.options.answer_bytes_max) {
+            let response = tokio::time::timeout(time_max, member.status(pb::StatusRequest {})).await;
+            let result = match response {
                 Ok(Ok(reply)) => Ok(reply.into_inner()),
-                Ok(Err(status)) => Err(ClientError::NotDone(said(&status))),
-                Err(_) => Err(ClientError::NotDone("no answer in time".into())),
+                Ok(Err(status)) => Err(ClientError::NotDone(root_cause_message(&status))),
+                Err(_) => Err(ClientError::NotDone("the request timed out".into())),
             };
-            all.push((address.to_owned(), said));
+            all.push((address.to_owned(), result));
         }
         all
     }
 
-    /// A number in an open session; opens one if there is none.
-    async fn number(&self, deadline: Instant) -> Result<Numbered<'_>, ClientError> {
-        let sessions = &self.shared.sessions;
+    /// Allocates a sequence number, opening a session first if none is open.
+    async fn acquire_sequence_number(&self, deadline: Instant) -> Result<SequenceGuard<'_>, ClientError> {
+        let sessions = &self.inner.sessions;
         loop {
-            if let Ok(numbered) = sessions.number() {
-                return Ok(numbered);
+            if let Ok(sequence) = sessions.next_number() {
+                return Ok(sequence);
             }
-            let _one = sessions.opening.lock().await;
-            if sessions.number().is_err() {
+            let _guard = sessions.open_lock.lock().await;
+            if sessions.next_number().is_err() {
                 self.open_session(deadline).await?;
             }
         }
     }
 
     async fn open_session(&self, deadline: Instant) -> Result<(), ClientError> {
-        // That a session is open changes nothing for anybody: another may be opened.
-        let mut tries = Tries::new(&self.shared, deadline, false);
+        // An unused session is harmless, so this request counts as having no effect.
+        let mut attempts = Attempts::new(&self.inner, deadline, false);
         loop {
             // Draw a new id for each attempt. An unanswered attempt may be decided much later, after a session with that id has ended, and
             // would reopen it with no record of its applied commands.
-            let (namespace, session) = (self.shared.options.namespace.clone(), self.shared.sessions.drawn());
-            let request = pb::OpenSessionRequest { namespace, session, deadline_ms: tries.attempt_ms()? };
-            match tries.attempt(async |mut member| member.open_session(request).await).await {
+            let (namespace, session) = (self.inner.options.namespace.clone(), self.inner.sessions.new_id());
+            let request = pb::OpenSessionRequest { namespace, session, deadline_ms: attempts.attempt_timeout_ms()? };
+            match attempts.attempt(async |mut member| member.open_session(request).await).await {
                 Ok(_) => {
-                    self.shared.sessions.opened(session);
+                    self.inner.sessions.mark_open(session);
                     return Ok(());
                 }
-                Err(status) => tries.failed(&status).await?,
+                Err(status) => attempts.handle_failure(&status).await?,
             }
         }
     }
 
-    async fn send(&self, numbered: &Numbered<'_>, command: &Bytes, deadline: Instant) -> Result<Sent, ClientError> {
-        let mut tries = Tries::new(&self.shared, deadline, true);
+    async fn send(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
+        let mut attempts = Attempts::new(&self.inner, deadline, true);
         loop {
             let request = pb::ExecuteRequest {
-                namespace: self.shared.options.namespace.clone(),
-                session: numbered.session,
-                number: numbered.number,
+                namespace: self.inner.options.namespace.clone(),
+                session: sequence.session,
+                number: sequence.number,
                 command: command.clone(),
-                deadline_ms: tries.attempt_ms()?,
-                received_below: numbered.received_below(),
-                token: self.shared.past.of_write(),
+                deadline_ms: attempts.attempt_timeout_ms()?,
+                received_below: sequence.received_below(),
+                token: self.inner.token_tracker.token_for_write(),
             };
-            match tries.attempt(async |mut member| member.execute(request).await).await {
-                Ok(reply) => return Ok(Sent::Answered(reply.into_inner())),
-                Err(status) if judge(&status) == Verdict::NoSession && !tries.maybe_done => return Ok(Sent::NoSession),
-                Err(status) if judge(&status) == Verdict::OtherHistory && !tries.maybe_done => return Ok(Sent::OtherHistory),
-                Err(status) => tries.failed(&status).await?,
+            match attempts.attempt(async |mut member| member.execute(request).await).await {
+                Ok(reply) => return Ok(SendOutcome::Replied(reply.into_inner())),
+                Err(status) if classify(&status) == ErrorClass::NoSession && !attempts.maybe_applied => return Ok(SendOutcome::NoSession),
+                Err(status) if classify(&status) == ErrorClass::HistoryMismatch && !attempts.maybe_applied => {
+                    return Ok(SendOutcome::HistoryMismatch);
+                }
+                Err(status) => attempts.handle_failure(&status).await?,
             }
         }
     }
 }
 
-/// What became of a command.
-enum Sent {
-    Answered(pb::ExecuteReply),
+/// The outcome of sending a command.
+enum SendOutcome {
+    Replied(pb::ExecuteReply),
     NoSession,
-    OtherHistory,
+    HistoryMismatch,
 }
 
-/// The attempts of one request.
-pub(crate) struct Tries<'s> {
-    shared: &'s Shared,
+/// The retry state of one request.
+pub(crate) struct Attempts<'s> {
+    shared: &'s ClientInner,
     deadline: Instant,
-    /// Whether what is asked has an effect.
-    effect: bool,
+    /// Whether the request has side effects.
+    has_effect: bool,
     /// Whether an attempt may have been applied.
-    maybe_done: bool,
-    attempts: u32,
-    /// How many members said that others have the namespace.
-    elsewhere: usize,
-    place: Option<Place>,
-    last: String,
+    maybe_applied: bool,
+    count: u32,
+    /// The number of members that reported that they do not host the namespace.
+    redirects: usize,
+    member_index: Option<MemberIndex>,
+    last_error: String,
 }
 
-impl<'s> Tries<'s> {
-    pub(crate) fn new(shared: &'s Shared, deadline: Instant, effect: bool) -> Self {
-        shared.budget.earn();
-        let last = "the timeout was over before the first attempt".to_owned();
-        Self { shared, deadline, effect, maybe_done: false, attempts: 0, elsewhere: 0, place: None, last }
+impl<'s> Attempts<'s> {
+    pub(crate) fn new(shared: &'s ClientInner, deadline: Instant, has_effect: bool) -> Self {
+        shared.budget.deposit();
+        let last_error = "the timeout expired before the first attempt".to_owned();
+        Self { shared, deadline, has_effect, maybe_applied: false, count: 0, redirects: 0, member_index: None, last_error }
     }
 
-    /// How long the next attempt may take; an error if no time is left.
-    fn attempt_ms(&self) -> Result<u32, ClientError> {
-        let left = self.deadline.saturating_duration_since(Instant::now()).min(self.shared.options.attempt_time_max);
-        match u32::try_from(left.as_millis()) {
-            Ok(0) => Err(self.given_up()),
+    /// The timeout of the next attempt; an error if the deadline has passed.
+    fn attempt_timeout_ms(&self) -> Result<u32, ClientError> {
+        let remaining = self.deadline.saturating_duration_since(Instant::now()).min(self.shared.options.attempt_time_max);
+        match u32::try_from(remaining.as_millis()) {
+            Ok(0) => Err(self.final_error()),
             Ok(millis) => Ok(millis),
             Err(_) => Ok(u32::MAX),
         }
     }
 
-    /// Asks the current member.
-    async fn attempt<T>(&mut self, ask: impl AsyncFnOnce(Speaks) -> Result<Response<T>, Status>) -> Result<Response<T>, Status> {
-        let (place, member) = self.shared.members.current(self.shared.options.answer_bytes_max);
-        self.place = Some(place);
-        let time_max = self.deadline.saturating_duration_since(Instant::now()).min(self.shared.options.attempt_time_max) + GRACE;
-        match tokio::time::timeout(time_max, ask(member)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(Status::deadline_exceeded("no answer in time")),
+    /// Sends one attempt to the current member.
+    async fn attempt<T>(&mut self, call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>) -> Result<Response<T>, Status> {
+        let (member_index, member) = self.shared.members.current(self.shared.options.answer_bytes_max);
+        self.member_index = Some(member_index);
+        let time_max = self.deadline.saturating_duration_since(Instant::now()).min(self.shared.options.attempt_time_max) + TIMEOUT_GRACE;
+        match tokio::time::timeout(time_max, call(member)).await {
+            Ok(response) => response,
+            Err(_) => Err(Status::deadline_exceeded("the request timed out")),
         }
     }
 
-    /// Looks at what went wrong; waits until it is time to try again, or gives up.
-    pub(crate) async fn failed(&mut self, status: &Status) -> Result<(), ClientError> {
-        let verdict = judge(status);
-        let at = self.place.map_or("", |place| self.shared.members.address(place));
-        self.last = format!("{at}: {}", said(status));
-        self.maybe_done |= self.effect && verdict == Verdict::Unknown;
-        self.elsewhere += usize::from(verdict == Verdict::Elsewhere);
-        let nowhere = self.elsewhere >= self.shared.members.len();
-        if matches!(verdict, Verdict::Refused | Verdict::NoSession | Verdict::OtherHistory) || nowhere {
-            // This attempt was refused, but an earlier one may still be applied.
-            return Err(if self.maybe_done { self.given_up() } else { ClientError::Refused(said(status)) });
+    /// Classifies a failed attempt, then either backs off before the retry or returns the final error.
+    pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
+        let class = classify(status);
+        let address = self.member_index.map_or("", |member_index| self.shared.members.address(member_index));
+        self.last_error = format!("{address}: {}", root_cause_message(status));
+        self.maybe_applied |= self.has_effect && class == ErrorClass::Unknown;
+        self.redirects += usize::from(class == ErrorClass::WrongMember);
+        let no_member_serves = self.redirects >= self.shared.members.len();
+        if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || no_member_serves {
+            // This attempt was rejected, but an earlier one may still be applied.
+            return Err(if self.maybe_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
         }
-        if let Some(place) = self.place.filter(|_| verdict != Verdict::Busy) {
-            self.shared.members.leave(place);
+        if let Some(member_index) = self.member_index.filter(|_| class != ErrorClass::Busy) {
+            self.shared.members.fail_over(member_index);
         }
-        let wait = backoff(self.attempts, self.shared.options.backoff_min, self.shared.options.backoff_max);
-        self.attempts += 1;
-        if Instant::now() + wait >= self.deadline || !self.shared.budget.spend() {
-            return Err(self.given_up());
+        let wait = backoff(self.count, self.shared.options.backoff_min, self.shared.options.backoff_max);
+        self.count += 1;
+        if Instant::now() + wait >= self.deadline || !self.shared.budget.try_withdraw() {
+            return Err(self.final_error());
         }
         tokio::time::sleep(wait).await;
         Ok(())
     }
 
-    /// Notes whom is spoken to.
-    pub(crate) fn speaks_to(&mut self, place: Place) {
-        self.place = Some(place);
+    /// Records the member that the current attempt uses.
+    pub(crate) fn set_member(&mut self, member_index: MemberIndex) {
+        self.member_index = Some(member_index);
     }
 
-    fn given_up(&self) -> ClientError {
-        let last = self.last.clone();
-        if self.maybe_done { ClientError::Unknown(last) } else { ClientError::NotDone(last) }
+    fn final_error(&self) -> ClientError {
+        let last = self.last_error.clone();
+        if self.maybe_applied { ClientError::Unknown(last) } else { ClientError::NotDone(last) }
     }
 }
 
-fn wire_level(level: Freshness) -> pb::Level {
+fn level_to_proto(level: Freshness) -> pb::Level {
     match level {
         Freshness::Strong => pb::Level::Strong,
         Freshness::Bounded(_) => pb::Level::Bounded,
@@ -381,17 +414,17 @@ fn wire_level(level: Freshness) -> pb::Level {
     }
 }
 
-/// The level that a member served though another was asked for: a weaker one that was allowed, or the strongest.
-fn of_wire(level: pb::Level) -> Freshness {
+/// The level that a member served instead of the requested one: `eventual` after degrading, or `strong`.
+fn level_from_proto(level: pb::Level) -> Freshness {
     if level == pb::Level::Strong { Freshness::Strong } else { Freshness::Eventual }
 }
 
 impl Client {
-    /// Notes what an answer shows. Returns it with its stamp, and the level served.
-    fn stamped(&self, value: Bytes, stamp: Option<pb::Stamp>) -> Result<(Stamped<Bytes>, pb::Level), ClientError> {
+    /// Merges a response's read token. Returns the response with its stamp, and the level served.
+    fn record_response(&self, value: Bytes, stamp: Option<pb::Stamp>) -> Result<(Stamped<Bytes>, pb::Level), ClientError> {
         let pb::Stamp { level, namespace, epoch, position, node, region, name, token } =
             stamp.ok_or(ClientError::Malformed("the stamp is missing"))?;
-        self.shared.past.learn(&token);
+        self.inner.token_tracker.merge_response(&token);
         let served = pb::Level::try_from(level).unwrap_or(pb::Level::Eventual);
         let level = if served == pb::Level::Strong { Level::Strong } else { Level::Eventual };
         Ok((Stamped { value, stamp: Stamp { level, namespace, epoch, position, node, name, region } }, served))

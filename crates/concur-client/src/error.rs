@@ -1,4 +1,4 @@
-//! Why a request has no answer, and whether anything was done.
+//! Client errors, and the classification of gRPC statuses for retries.
 
 use bytes::Bytes;
 use concur_core::Malformed;
@@ -6,10 +6,10 @@ use concur_kv::{KvError, Oversized};
 use std::error::Error;
 use tonic::{Code, Status};
 
-/// Why a request has no answer.
+/// The reason why a request failed, and whether it had any effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// An address or a limit in the options cannot be used.
+    /// An address or a limit in the options is invalid.
     #[error("{0}")]
     Options(String),
     /// The timeout or the retry budget was used up before anything was applied.
@@ -19,34 +19,34 @@ pub enum ClientError {
     /// reply is too large ends here too; see [`ClientError::was_applied`].
     #[error("{prefix}{0}", prefix = if self.was_applied() { "" } else { "it is not known whether the command was applied: " })]
     Unknown(String),
-    /// The request cannot be served, wherever it is asked.
+    /// The request was rejected, and no member would serve it.
     #[error("refused: {0}")]
     Refused(String),
-    /// The store refused it.
+    /// The store rejected the request.
     #[error(transparent)]
     Store(#[from] KvError),
-    /// The history that a watch asks for is gone.
+    /// The revision that a watch requested has been compacted.
     #[error("the requested revision was compacted: watch from revision {oldest} or later")]
     Compacted {
-        /// The oldest revision that is left.
+        /// The oldest available revision.
         oldest: u64,
     },
-    /// The server answered with something that is no answer.
-    #[error("the server sent an invalid answer: {0}")]
+    /// The server sent an invalid response.
+    #[error("the server sent an invalid response: {0}")]
     Malformed(&'static str),
 }
 
-/// How the message for an applied write with an oversized reply begins.
-const APPLIED: &str = "the write was applied";
+/// The prefix of the error message for an applied write with an oversized reply.
+const APPLIED_PREFIX: &str = "the write was applied";
 
 impl ClientError {
     /// Whether the write is known to be applied, and only its reply was too large to return.
     pub fn was_applied(&self) -> bool {
-        matches!(self, Self::Unknown(why) if why.starts_with(APPLIED))
+        matches!(self, Self::Unknown(why) if why.starts_with(APPLIED_PREFIX))
     }
 
     /// The error for a body that is not one of the store's replies.
-    pub(crate) fn of_reply(body: &Bytes, malformed: &Malformed) -> Self {
+    pub(crate) fn from_invalid_reply(body: &Bytes, malformed: &Malformed) -> Self {
         match Oversized::in_reply(body) {
             Some(oversized) if oversized.applied => Self::Unknown(oversized.to_string()),
             Some(oversized) => Self::Refused(oversized.to_string()),
@@ -55,39 +55,39 @@ impl ClientError {
     }
 }
 
-/// What a status means for trying again.
+/// The retry class of a gRPC status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Nothing was done, and this member has too much to do.
+pub(crate) enum ErrorClass {
+    /// The request had no effect: this member is overloaded.
     Busy,
-    /// Nothing was done; another member may serve it.
-    NotDone,
-    /// It may be done yet.
+    /// The request had no effect; another member may serve it.
+    NotApplied,
+    /// The request may still take effect.
     Unknown,
-    /// Nothing was done; another member has the namespace.
-    Elsewhere,
-    /// Nothing was done: the session is not known.
+    /// The request had no effect: this member does not host the namespace.
+    WrongMember,
+    /// The request had no effect: the session is unknown.
     NoSession,
-    /// Nothing was done: the token is of another history.
-    OtherHistory,
-    /// It is wrong wherever it is asked.
-    Refused,
+    /// The request had no effect: the token belongs to another history.
+    HistoryMismatch,
+    /// Every member would reject the request.
+    Permanent,
 }
 
-pub(crate) fn judge(status: &Status) -> Verdict {
+pub(crate) fn classify(status: &Status) -> ErrorClass {
     match status.code() {
-        Code::ResourceExhausted => Verdict::Busy,
-        Code::Unavailable if status.source().is_none() || was_not_connected(status) => Verdict::NotDone,
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => Verdict::Unknown,
-        Code::FailedPrecondition => Verdict::Elsewhere,
-        Code::Aborted => Verdict::NoSession,
-        Code::DataLoss => Verdict::OtherHistory,
-        _ => Verdict::Refused,
+        Code::ResourceExhausted => ErrorClass::Busy,
+        Code::Unavailable if status.source().is_none() || is_connection_refused(status) => ErrorClass::NotApplied,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => ErrorClass::Unknown,
+        Code::FailedPrecondition => ErrorClass::WrongMember,
+        Code::Aborted => ErrorClass::NoSession,
+        Code::DataLoss => ErrorClass::HistoryMismatch,
+        _ => ErrorClass::Permanent,
     }
 }
 
-/// Whether nobody listened: what was asked never left.
-fn was_not_connected(status: &Status) -> bool {
+/// Whether the connection was refused, so that the request was never sent.
+fn is_connection_refused(status: &Status) -> bool {
     let mut error: Option<&(dyn Error + 'static)> = status.source();
     while let Some(cause) = error {
         if cause.downcast_ref::<std::io::Error>().is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused) {
@@ -98,8 +98,8 @@ fn was_not_connected(status: &Status) -> bool {
     false
 }
 
-/// What a status says, of its causes the innermost.
-pub(crate) fn said(status: &Status) -> String {
+/// The message of a status's innermost cause, or of the status itself.
+pub(crate) fn root_cause_message(status: &Status) -> String {
     let Some(mut cause) = status.source() else { return status.message().to_owned() };
     while let Some(next) = cause.source() {
         cause = next;

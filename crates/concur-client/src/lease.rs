@@ -1,8 +1,8 @@
-//! Leases that are kept alive in the background, and how long their holder may count on them.
+//! Leases with background keep-alive, and the client's estimate of their expiry.
 //!
-//! The holder counts from the moment in which it *sent* a renewal, on a clock that runs while the machine is suspended, so that it gives
-//! a lease up no later than the store does. That is a help and no guarantee: a process that stands still learns of nothing. What a lease
-//! protects outside the store checks a [fencing token](crate::FencingToken).
+//! The holder measures the TTL from the moment it *sent* a renewal, on a clock that keeps running while the machine is suspended, so it
+//! considers a lease lost no later than the store does. This is best effort: a paused process notices nothing. An external resource that a
+//! lease protects must check a [fencing token](crate::FencingToken).
 
 use crate::{ClientError, Store};
 use concur_kv::{Command, KvError, LeaseId, Reply};
@@ -10,84 +10,89 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Renewals that fit into a lease's time to live.
-const RENEWALS: u32 = 3;
-/// How long to wait before a renewal that failed is tried again.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// The number of renewals per TTL.
+const RENEWALS_PER_TTL: u32 = 3;
+/// The delay before a failed renewal is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A lease that is kept alive until this is dropped. On a runtime, dropping revokes it at once; elsewhere it expires after its time to live.
+/// A lease that is kept alive until it is dropped. Dropping it on a tokio runtime revokes it immediately; otherwise it expires after its
+/// TTL.
 #[derive(Debug)]
 pub struct Lease {
     store: Store,
     id: LeaseId,
-    /// When the holder stops counting on it.
-    until: watch::Receiver<Duration>,
-    keeper: JoinHandle<()>,
-    is_ended: bool,
+    /// When the holder considers the lease expired.
+    expiry: watch::Receiver<Duration>,
+    keep_alive_task: JoinHandle<()>,
+    is_revoked: bool,
 }
 
 impl Lease {
     /// Grants a lease, and keeps it alive.
     pub(crate) async fn grant(store: &Store, ttl: Duration) -> Result<Self, ClientError> {
-        // Whole seconds are what the store counts.
+        // The store counts TTLs in whole seconds.
         let ttl_s = i64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(i64::MAX);
-        let sent = now();
+        let sent_at = now();
         let Reply::LeaseGranted { id, ttl_s, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s }).await?.value else {
-            return Err(ClientError::Malformed("it belongs to another request"));
+            return Err(ClientError::Malformed("the reply does not match the request"));
         };
-        let (tell, until) = watch::channel(end_of(sent, ttl_s));
-        let keeper = tokio::spawn(keep(store.clone(), id, tell));
-        Ok(Self { store: store.clone(), id, until, keeper, is_ended: false })
+        let (sender, expiry) = watch::channel(expiry_time(sent_at, ttl_s));
+        let keep_alive_task = tokio::spawn(keep_alive(store.clone(), id, sender));
+        Ok(Self { store: store.clone(), id, expiry, keep_alive_task, is_revoked: false })
     }
 
-    /// Its ID, which attaches keys to it ([`kv::Put::lease`](crate::kv::Put)).
+    /// The lease ID, with which keys are attached to it ([`kv::Put::lease`](crate::kv::Put)).
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
     /// Whether the client still holds the lease. Once it is lost, it stays lost.
     pub fn is_held(&self) -> bool {
-        now() < *self.until.borrow()
+        now() < *self.expiry.borrow()
     }
 
-    /// Waits until the client no longer holds the lease: it expired or was revoked, or no renewal was answered in time.
+    /// Waits until the client no longer holds the lease: it expired or was revoked, or no renewal succeeded in time.
     pub async fn lost(&self) {
-        let mut until = self.until.clone();
+        let mut expiry = self.expiry.clone();
         loop {
-            let left = until.borrow_and_update().saturating_sub(now());
-            if left.is_zero() {
+            let remaining = expiry.borrow_and_update().saturating_sub(now());
+            if remaining.is_zero() {
                 return;
             }
-            // A timer stands still while the machine is suspended, so none is long.
-            let look = tokio::time::sleep(left.min(Duration::from_secs(1)));
+            // Timers stop while the machine is suspended, so keep each sleep short.
+            let poll = tokio::time::sleep(remaining.min(Duration::from_secs(1)));
             tokio::select! {
-                () = look => {}
-                changed = until.changed() => if changed.is_err() { tokio::time::sleep(left.min(Duration::from_secs(1))).await },
+                () = poll => {}
+                changed = expiry.changed() => if changed.is_err() { tokio::time::sleep(remaining.min(Duration::from_secs(1))).await },
             }
         }
     }
 
     /// Revokes the lease, which deletes the keys attached to it.
-    pub async fn end(mut self) -> Result<(), ClientError> {
-        self.is_ended = true;
-        self.keeper.abort();
-        revoke(&self.store, self.id).await
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::execute`]. A lease that has already expired is not an error.
+    pub async fn revoke(mut self) -> Result<(), ClientError> {
+        self.is_revoked = true;
+        self.keep_alive_task.abort();
+        send_revoke(&self.store, self.id).await
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.keep_alive_task.abort();
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
-            && !self.is_ended
+            && !self.is_revoked
         {
             let (store, id) = (self.store.clone(), self.id);
-            runtime.spawn(async move { revoke(&store, id).await });
+            runtime.spawn(async move { send_revoke(&store, id).await });
         }
     }
 }
 
-async fn revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
+async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
     match store.execute(Command::LeaseRevoke { id }).await {
         Ok(_) | Err(ClientError::Store(KvError::LeaseNotFound)) => Ok(()),
         Err(error) => Err(error),
@@ -95,36 +100,36 @@ async fn revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
 }
 
 /// Renews a lease until it is lost.
-async fn keep(store: Store, id: LeaseId, until: watch::Sender<Duration>) {
-    let mut wait = until.borrow().saturating_sub(now()) / RENEWALS;
+async fn keep_alive(store: Store, id: LeaseId, expiry: watch::Sender<Duration>) {
+    let mut wait = expiry.borrow().saturating_sub(now()) / RENEWALS_PER_TTL;
     loop {
         tokio::time::sleep(wait).await;
-        let sent = now();
-        let left = until.borrow().saturating_sub(sent);
-        if left.is_zero() {
+        let sent_at = now();
+        let remaining = expiry.borrow().saturating_sub(sent_at);
+        if remaining.is_zero() {
             return;
         }
-        wait = match tokio::time::timeout(left, store.execute(Command::LeaseRenew { ids: vec![id] })).await {
-            Ok(Ok(answer)) => match answer.value {
+        wait = match tokio::time::timeout(remaining, store.execute(Command::LeaseRenew { ids: vec![id] })).await {
+            Ok(Ok(response)) => match response.value {
                 Reply::LeasesRenewed { ttls_s, .. } if ttls_s.first().is_some_and(|&ttl_s| ttl_s > 0) => {
-                    let end = end_of(sent, ttls_s[0]);
-                    until.send_replace(end);
-                    end.saturating_sub(sent) / RENEWALS
+                    let end = expiry_time(sent_at, ttls_s[0]);
+                    expiry.send_replace(end);
+                    end.saturating_sub(sent_at) / RENEWALS_PER_TTL
                 }
                 _ => break,
             },
             Ok(Err(ClientError::Store(KvError::LeaseNotFound))) => break,
-            Ok(Err(_)) | Err(_) => AGAIN_AFTER,
+            Ok(Err(_)) | Err(_) => RETRY_DELAY,
         };
     }
-    until.send_replace(Duration::ZERO);
+    expiry.send_replace(Duration::ZERO);
 }
 
-fn end_of(sent: Duration, ttl_s: i64) -> Duration {
-    sent.saturating_add(Duration::from_secs(u64::try_from(ttl_s).unwrap_or(0)))
+fn expiry_time(sent_at: Duration, ttl_s: i64) -> Duration {
+    sent_at.saturating_add(Duration::from_secs(u64::try_from(ttl_s).unwrap_or(0)))
 }
 
-/// A clock that nobody sets, and that runs while the machine is suspended where the system has one.
+/// A monotonic clock that, where the platform supports it, keeps running while the machine is suspended.
 pub(crate) fn now() -> Duration {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     let clock = rustix::time::ClockId::Boottime;

@@ -1,8 +1,7 @@
-//! The native client: commands that are applied at most once, retries within a budget, read levels, watches, leases and locks.
+//! The native client: at-most-once commands, budgeted retries, read levels, watches, leases and locks.
 //!
-//! A [`Client`] speaks to one namespace through any of its members. Every command has a number in a session that the replicas know,
-//! so the client may send it again, to the same member or another, and it is applied once. [`Store`] is a client of a key-value
-//! namespace:
+//! A [`Client`] accesses one namespace through any of its members. Every command has a sequence number in a replicated session, so the
+//! client can resend it to any member and it is still applied only once. [`Store`] is a client of a key-value namespace:
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), concur_client::ClientError> {
@@ -17,18 +16,19 @@
 //! # }
 //! ```
 //!
-//! A request ends within [`Options::timeout`]. An error says whether the command may still be applied ([`ClientError::Unknown`]) or
-//! certainly was not.
+//! A request completes within [`Options::timeout`]. An error states whether the command may still be applied ([`ClientError::Unknown`]) or
+//! definitely was not.
 //!
-//! The client uses TLS, with [`Options::dialer`], for an endpoint that begins with `https://`.
+//! The client uses TLS, configured by [`Options::dialer`], for endpoints that begin with `https://`.
 //!
-//! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] takes a lock with a [`FencingToken`] for the resource that it protects.
+//! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
+//! resource that it protects.
 //!
-//! A read names its [`Freshness`]. The levels that rest on what the client has seen need nothing else: the client remembers that, and its
-//! [`Client::token`] hands it on to another one. [`Store::get_with`] can leave the level to the namespace, and [`Store::cache`] answers
-//! reads of a prefix from this program's memory.
+//! Each read specifies its [`Freshness`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
+//! exports it for another client. [`Store::get_with`] can use the namespace's default level, and [`Store::cache`] serves reads of a prefix
+//! from local memory.
 //!
-//! What is not here: choosing the nearest member.
+//! The client does not select the nearest member.
 
 mod cache;
 mod client;
@@ -36,15 +36,15 @@ mod error;
 mod lease;
 mod lock;
 mod members;
-mod past;
 mod retry;
 mod session;
 mod store;
+mod token_tracker;
 mod watch;
 
 pub use cache::{Cache, CacheOptions, Cached};
 pub use client::{Client, Options, ReadOptions, Stamp, Stamped};
-pub use concur_core::{Freshness, Level, OtherHistory, ReadToken};
+pub use concur_core::{Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_kv as kv;
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use concur_tls as tls;
@@ -52,4 +52,4 @@ pub use error::ClientError;
 pub use lease::Lease;
 pub use lock::{FencingToken, Lock};
 pub use store::Store;
-pub use watch::{Change, Watch, Watching};
+pub use watch::{Change, Watch, Watcher};

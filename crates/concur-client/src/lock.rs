@@ -1,7 +1,7 @@
-//! A lock that one client at a time holds, by a key that stands for as long as its holder's lease.
+//! A distributed lock, implemented as a key attached to its holder's lease.
 //!
-//! Nothing tells a process that stood still that its lock is gone, so no lock alone protects a resource. Whoever holds it has a
-//! [`FencingToken`]: the resource keeps the largest that it has seen and refuses what comes with a smaller one.
+//! A paused process cannot know that it has lost its lock, so a lock alone does not protect a resource. Each holder has a [`FencingToken`]:
+//! the resource remembers the largest token that it has seen, and rejects requests with a smaller one.
 
 use crate::lease::Lease;
 use crate::{ClientError, Level, Store, Watch};
@@ -10,21 +10,21 @@ use concur_kv::{Compare, LeaseId, Op, OpReply, Put, RangeQuery, Relation, Target
 use std::fmt;
 use std::time::Duration;
 
-/// How long a waiting client looks at the lock again after, if nobody tells it before.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which a waiting client polls the lock, unless its watch fires first.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the holder of a lock shows to whatever the lock protects. Every later holder of the same lock has a larger one, also where the
-/// store was restored from a snapshot since: up to a thousand reconfigurations after it.
+/// The token that a lock's holder presents to the protected resource. Every later holder of the same lock has a larger token. This also
+/// holds across a restore from a snapshot, for up to a thousand reconfigurations after the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken {
     /// The epoch in which the lock was held.
     pub epoch: u64,
-    /// The revision at which it was taken.
+    /// The revision at which the lock was acquired.
     pub revision: u64,
 }
 
 impl FencingToken {
-    /// The token as one number, in the same order.
+    /// The token as a single number, with the same ordering.
     pub fn number(self) -> u128 {
         u128::from(self.epoch) << 64 | u128::from(self.revision)
     }
@@ -36,7 +36,7 @@ impl fmt::Display for FencingToken {
     }
 }
 
-/// A lock that is held until this is dropped, or its lease is lost.
+/// A lock that is held until it is dropped or its lease is lost.
 #[derive(Debug)]
 pub struct Lock {
     lease: Lease,
@@ -59,38 +59,50 @@ impl Lock {
         self.lease.lost().await;
     }
 
-    /// Releases the lock for the next client that waits.
+    /// Releases the lock for the next waiting client.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Lease::revoke`].
     pub async fn release(self) -> Result<(), ClientError> {
-        self.lease.end().await
+        self.lease.revoke().await
     }
 }
 
 impl Store {
     /// Waits until the lock `key` is free, and acquires it. If this client dies, others can acquire it after `ttl`.
+    ///
+    /// # Errors
+    ///
+    /// Any error of [`Store::lease`], [`Store::txn`] or [`Store::get`].
     pub async fn lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Lock, ClientError> {
         let key = key.into();
         loop {
             let lease = Lease::grant(self, ttl).await?;
             while lease.is_held() {
-                match self.take(&key, lease.id()).await? {
+                match self.try_acquire(&key, lease.id()).await? {
                     Ok(token) => return Ok(Lock { lease, token }),
-                    Err(revision) => self.wait_for_a_change(&key, revision).await,
+                    Err(revision) => self.wait_for_change(&key, revision).await,
                 }
             }
         }
     }
 
-    /// Acquires the lock `key` if it is free.
+    /// Acquires the lock `key` if it is free; returns `None` if it is held.
+    ///
+    /// # Errors
+    ///
+    /// As for [`lock`](Self::lock).
     pub async fn try_lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Option<Lock>, ClientError> {
         let lease = Lease::grant(self, ttl).await?;
-        match self.take(&key.into(), lease.id()).await? {
+        match self.try_acquire(&key.into(), lease.id()).await? {
             Ok(token) => Ok(Some(Lock { lease, token })),
             Err(_) => Ok(None),
         }
     }
 
-    /// Takes a lock with a lease; without success the answer is the store's revision at which somebody else held it.
-    async fn take(&self, key: &Bytes, lease: LeaseId) -> Result<Result<FencingToken, u64>, ClientError> {
+    /// Tries to acquire a lock with a lease. On failure, returns the store revision at which another client held it.
+    async fn try_acquire(&self, key: &Bytes, lease: LeaseId) -> Result<Result<FencingToken, u64>, ClientError> {
         let free = Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target: Target::Version(0) };
         let put = Op::Put(Put { key: key.clone(), lease, ..Put::default() });
         let holder = Op::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() });
@@ -100,7 +112,7 @@ impl Store {
         {
             return Ok(Err(unsigned(txn.revision.0)));
         }
-        // Read while it is held, an epoch is no earlier than that of any holder before, and no later than that of any behind.
+        // An epoch read while the lock is held is at least that of every earlier holder, and at most that of every later one.
         let read = self.get(key.clone(), Level::Strong).await?;
         match read.value {
             Some(kv) if kv.lease == lease => Ok(Ok(FencingToken { epoch: read.stamp.epoch, revision: unsigned(kv.mod_revision.0) })),
@@ -108,19 +120,19 @@ impl Store {
         }
     }
 
-    /// Waits until a key changed after a revision, or for a moment.
-    async fn wait_for_a_change(&self, key: &Bytes, revision: u64) {
+    /// Waits until a key changes after a revision, for at most the poll interval.
+    async fn wait_for_change(&self, key: &Bytes, revision: u64) {
         let change = async {
-            let watching = self.watch(Watch { key: key.clone(), revision: revision + 1, ..Watch::default() }).await;
-            if let Ok(mut watching) = watching
-                && watching.next().await.is_ok()
+            let watcher = self.watch(Watch { key: key.clone(), revision: revision + 1, ..Watch::default() }).await;
+            if let Ok(mut watcher) = watcher
+                && watcher.next().await.is_ok()
             {
                 return;
             }
-            // Polling remains where a watch fails: in a namespace ordered per key, or after a compaction.
+            // Fall back to polling if the watch fails: in a namespace ordered per key, or after a compaction.
             std::future::pending().await
         };
-        let _ = tokio::time::timeout(LOOK_INTERVAL, change).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, change).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! The members that a client knows, and which of them it speaks to.
+//! The client's connections to its endpoints, and the choice of the current member.
 
 use crate::ClientError;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -10,14 +10,14 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-/// A member as it is spoken to.
-pub(crate) type Speaks = ConcurClient<InterceptedService<Channel, Shown>>;
+/// A gRPC client of one member.
+pub(crate) type MemberClient = ConcurClient<InterceptedService<Channel, TokenInterceptor>>;
 
-/// Shows a token with each request, if there is one.
+/// Adds the auth token, if there is one, to each request.
 #[derive(Debug, Clone)]
-pub(crate) struct Shown(Option<MetadataValue<Ascii>>);
+pub(crate) struct TokenInterceptor(Option<MetadataValue<Ascii>>);
 
-impl Interceptor for Shown {
+impl Interceptor for TokenInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(token) = &self.0 {
             request.metadata_mut().insert("token", token.clone());
@@ -26,21 +26,21 @@ impl Interceptor for Shown {
     }
 }
 
-/// A member by its place in the list.
+/// A member's index in the endpoint list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place(usize);
+pub(crate) struct MemberIndex(usize);
 
-/// The members, each connected to when it is first spoken to and again when the connection is lost.
+/// The channels to the members. Each connects lazily, and reconnects after a failure.
 #[derive(Debug)]
 pub(crate) struct Members {
     channels: Vec<(String, Channel)>,
     current: AtomicUsize,
-    shown: Shown,
+    interceptor: TokenInterceptor,
 }
 
-/// How often a silent connection is asked whether it lives, and how long it may take to say so.
+/// The interval and timeout of HTTP/2 keep-alive pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PING_TIME_MAX: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Members {
     pub(crate) fn new(
@@ -50,51 +50,52 @@ impl Members {
         dialer: &concur_tls::Dialer,
     ) -> Result<Self, ClientError> {
         if endpoints.is_empty() {
-            return Err(ClientError::Options("`endpoints` is empty: name at least one member".into()));
+            return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
         let channel = |endpoint: &String| {
             let address = concur_tls::address(endpoint);
-            let wrong = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
+            let invalid = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
             if concur_tls::host_port(&address).contains("://") {
-                return Err(wrong(&"write host:port, http://host:port or https://host:port"));
+                return Err(invalid(&"expected host:port, http://host:port or https://host:port"));
             }
-            let to = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| wrong(&error))?;
-            let to = to.connect_timeout(connect_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIME_MAX);
-            Ok((address, to.connect_with_connector_lazy(dialer.connector())))
+            let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid(&error))?;
+            let builder =
+                builder.connect_timeout(connect_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+            Ok((address, builder.connect_with_connector_lazy(dialer.connector())))
         };
         let channels = endpoints.iter().map(channel).collect::<Result<_, _>>()?;
         let token = Some(token).filter(|token| !token.is_empty()).map(str::parse).transpose();
-        let shown = Shown(token.map_err(|_| ClientError::Options("`token` has characters that no token has".into()))?);
-        Ok(Self { channels, current: AtomicUsize::new(0), shown })
+        let interceptor = TokenInterceptor(token.map_err(|_| ClientError::Options("`token` contains invalid characters".into()))?);
+        Ok(Self { channels, current: AtomicUsize::new(0), interceptor })
     }
 
     pub(crate) fn len(&self) -> usize {
         self.channels.len()
     }
 
-    /// The member to speak to.
-    pub(crate) fn current(&self, bytes_max: usize) -> (Place, Speaks) {
-        let at = self.current.load(Ordering::Relaxed) % self.channels.len();
-        (Place(at), self.client(&self.channels[at].1, bytes_max))
+    /// The current member.
+    pub(crate) fn current(&self, bytes_max: usize) -> (MemberIndex, MemberClient) {
+        let index = self.current.load(Ordering::Relaxed) % self.channels.len();
+        (MemberIndex(index), self.client(&self.channels[index].1, bytes_max))
     }
 
-    fn client(&self, channel: &Channel, bytes_max: usize) -> Speaks {
-        ConcurClient::with_interceptor(channel.clone(), self.shown.clone()).max_decoding_message_size(bytes_max)
+    fn client(&self, channel: &Channel, bytes_max: usize) -> MemberClient {
+        ConcurClient::with_interceptor(channel.clone(), self.interceptor.clone()).max_decoding_message_size(bytes_max)
     }
 
-    /// Its address.
-    pub(crate) fn address(&self, place: Place) -> &str {
-        &self.channels[place.0].0
+    /// A member's address.
+    pub(crate) fn address(&self, member_index: MemberIndex) -> &str {
+        &self.channels[member_index.0].0
     }
 
-    /// Every member.
-    pub(crate) fn all(&self, bytes_max: usize) -> impl Iterator<Item = (&str, Speaks)> {
+    /// The address and client of every member.
+    pub(crate) fn all(&self, bytes_max: usize) -> impl Iterator<Item = (&str, MemberClient)> {
         self.channels.iter().map(move |(address, channel)| (address.as_str(), self.client(channel, bytes_max)))
     }
 
-    /// Speaks to the next member from now on, unless somebody moved on from this one already.
-    pub(crate) fn leave(&self, place: Place) {
-        let next = (place.0 + 1) % self.channels.len();
-        let _ = self.current.compare_exchange(place.0, next, Ordering::Relaxed, Ordering::Relaxed);
+    /// Switches to the next member, unless a concurrent request has already switched away from this one.
+    pub(crate) fn fail_over(&self, member_index: MemberIndex) {
+        let next = (member_index.0 + 1) % self.channels.len();
+        let _ = self.current.compare_exchange(member_index.0, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

@@ -1,77 +1,77 @@
-//! Sessions: each command has a number in one, and the replicas remember which numbers ran.
+//! Client sessions: each command has a sequence number in a session, and the replicas record which numbers were applied.
 
 use crate::retry::random;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 
-/// The session of a client.
+/// Manages a client's current session.
 #[derive(Debug)]
-pub(crate) struct Sessions {
+pub(crate) struct SessionManager {
     current: Mutex<Session>,
-    /// Held by whoever opens one.
-    pub(crate) opening: tokio::sync::Mutex<()>,
+    /// Held while a session is being opened.
+    pub(crate) open_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
 struct Session {
     id: u64,
-    opened: bool,
+    is_open: bool,
     next: u64,
-    /// Numbers whose replies are waited for.
-    waiting: BTreeSet<u64>,
+    /// The numbers whose replies are outstanding.
+    outstanding: BTreeSet<u64>,
 }
 
 impl Session {
     fn closed() -> Self {
-        Self { id: 0, opened: false, next: 1, waiting: BTreeSet::new() }
+        Self { id: 0, is_open: false, next: 1, outstanding: BTreeSet::new() }
     }
 }
 
 /// No session is open.
 #[derive(Debug)]
-pub(crate) struct Closed;
+pub(crate) struct NoOpenSession;
 
-/// A command's place in a session; its reply is waited for until this is dropped.
+/// A command's sequence number in a session. Its reply is outstanding until the guard is dropped.
 #[derive(Debug)]
-pub(crate) struct Numbered<'s> {
-    sessions: &'s Sessions,
+pub(crate) struct SequenceGuard<'s> {
+    sessions: &'s SessionManager,
     pub(crate) session: u64,
     pub(crate) number: u64,
 }
 
-impl Sessions {
+impl SessionManager {
     pub(crate) fn new() -> Self {
-        Self { current: Mutex::new(Session::closed()), opening: tokio::sync::Mutex::new(()) }
+        Self { current: Mutex::new(Session::closed()), open_lock: tokio::sync::Mutex::new(()) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Session> {
         self.current.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// The next number, if a session is open.
-    pub(crate) fn number(&self) -> Result<Numbered<'_>, Closed> {
+    /// Allocates the next sequence number, if a session is open.
+    pub(crate) fn next_number(&self) -> Result<SequenceGuard<'_>, NoOpenSession> {
         let mut session = self.lock();
-        if !session.opened {
-            return Err(Closed);
+        if !session.is_open {
+            return Err(NoOpenSession);
         }
         let number = session.next;
         session.next += 1;
-        session.waiting.insert(number);
-        Ok(Numbered { sessions: self, session: session.id, number })
+        session.outstanding.insert(number);
+        Ok(SequenceGuard { sessions: self, session: session.id, number })
     }
 
-    /// A session to be opened, which nobody has tried to open before.
-    pub(crate) fn drawn(&self) -> u64 {
+    /// A random id for a new session.
+    pub(crate) fn new_id(&self) -> u64 {
         random()
     }
 
-    /// A session is open from now on.
-    pub(crate) fn opened(&self, id: u64) {
-        *self.lock() = Session { id, opened: true, ..Session::closed() };
+    /// Makes a newly opened session current.
+    pub(crate) fn mark_open(&self, id: u64) {
+        *self.lock() = Session { id, is_open: true, ..Session::closed() };
     }
 
-    /// The replicas do not know the session: the next command opens another.
-    pub(crate) fn lost(&self, id: u64) {
+    /// Records that the replicas do not know the session, so that the next command opens another.
+    pub(crate) fn mark_lost(&self, id: u64) {
         let mut session = self.lock();
         if session.id == id {
             *session = Session::closed();
@@ -79,20 +79,20 @@ impl Sessions {
     }
 }
 
-impl Numbered<'_> {
-    /// The client has the replies to all numbers below this one, or asks for them no more.
+impl SequenceGuard<'_> {
+    /// The client has received, or no longer needs, the replies to all numbers below this one.
     pub(crate) fn received_below(&self) -> u64 {
         let session = self.sessions.lock();
-        let first = session.waiting.first().copied().unwrap_or(self.number);
+        let first = session.outstanding.first().copied().unwrap_or(self.number);
         if session.id == self.session { first.min(self.number) } else { 0 }
     }
 }
 
-impl Drop for Numbered<'_> {
+impl Drop for SequenceGuard<'_> {
     fn drop(&mut self) {
         let mut session = self.sessions.lock();
         if session.id == self.session {
-            session.waiting.remove(&self.number);
+            session.outstanding.remove(&self.number);
         }
     }
 }
@@ -102,21 +102,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_received_below_the_first_that_is_waited_for() {
-        let sessions = Sessions::new();
-        assert!(sessions.number().is_err());
-        let id = sessions.drawn();
-        sessions.opened(id);
-        let (one, two) = (sessions.number().unwrap(), sessions.number().unwrap());
+    fn received_below_is_the_lowest_outstanding_number() {
+        let sessions = SessionManager::new();
+        assert!(sessions.next_number().is_err());
+        let id = sessions.new_id();
+        sessions.mark_open(id);
+        let (one, two) = (sessions.next_number().unwrap(), sessions.next_number().unwrap());
         assert_eq!((one.number, two.number, two.received_below()), (1, 2, 1));
         drop(one);
-        let three = sessions.number().unwrap();
+        let three = sessions.next_number().unwrap();
         assert_eq!((two.received_below(), three.received_below()), (2, 2));
         drop(two);
         assert_eq!(three.received_below(), 3);
-        sessions.lost(id);
+        sessions.mark_lost(id);
         assert_eq!(three.received_below(), 0);
-        assert!(sessions.number().is_err());
-        assert_ne!(sessions.drawn(), id);
+        assert!(sessions.next_number().is_err());
+        assert_ne!(sessions.new_id(), id);
     }
 }

@@ -1,10 +1,10 @@
-//! A key-value namespace: typed commands and queries.
+//! [`Store`]: typed commands and queries for a key-value namespace.
 
 use crate::client::{Client, Options, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::lease::Lease;
 use crate::retry::random;
-use crate::watch::{Watch, Watching};
+use crate::watch::{Watch, Watcher};
 use bytes::Bytes;
 use concur_core::{Freshness, Level, Wire};
 use concur_kv::{
@@ -19,46 +19,70 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates a client, which connects with its first request. Must be called on a tokio runtime.
+    /// Creates a client, which connects on its first request. Must be called on a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::open`].
     pub fn open(options: Options) -> Result<Self, ClientError> {
         Ok(Self { client: Client::open(options)? })
     }
 
-    /// The client beneath.
+    /// The underlying client.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
     /// Writes a key.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<Stamped<PutReply>, ClientError> {
         self.put_with(Put { key: key.into(), value: value.into(), ..Put::default() }).await
     }
 
     /// Writes a key, with all options of a put.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
     pub async fn put_with(&self, put: Put) -> Result<Stamped<PutReply>, ClientError> {
         let Stamped { value, stamp } = self.execute(Command::Put(put)).await?;
         match value {
             Reply::Put(value) => Ok(Stamped { value, stamp }),
-            _ => Err(OTHER),
+            _ => Err(MISMATCHED_REPLY),
         }
     }
 
     /// Reads a key; `None` if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
     pub async fn get(&self, key: impl Into<Bytes>, level: impl Into<Freshness>) -> Result<Stamped<Option<KeyValue>>, ClientError> {
         let Stamped { value, stamp } = self.range(level, RangeQuery { key: key.into(), ..RangeQuery::default() }).await?;
         Ok(Stamped { value: value.kvs.into_iter().next(), stamp })
     }
 
     /// Reads a range of keys.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
     pub async fn range(&self, level: impl Into<Freshness>, range: RangeQuery) -> Result<Stamped<RangeAnswer>, ClientError> {
-        let Stamped { value, stamp } = self.ask(level, Query::Range(range)).await?;
+        let Stamped { value, stamp } = self.query(level, Query::Range(range)).await?;
         match value {
             Answer::Range(value) => Ok(Stamped { value, stamp }),
-            _ => Err(OTHER),
+            _ => Err(MISMATCHED_REPLY),
         }
     }
 
-    /// Reads a key as `options` say; with the default ones, at the namespace's level. Returns the level served too.
+    /// Reads a key with the given options; the defaults use the namespace's level. Also returns the level served.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
     pub async fn get_with(
         &self,
         key: impl Into<Bytes>,
@@ -68,60 +92,91 @@ impl Store {
         Ok((Stamped { value: value.kvs.into_iter().next(), stamp }, level))
     }
 
-    /// Reads a range of keys as `options` say. Returns the level served too.
+    /// Reads a range of keys with the given options. Also returns the level served.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
     pub async fn range_with(&self, options: ReadOptions, range: RangeQuery) -> Result<(Stamped<RangeAnswer>, Freshness), ClientError> {
         let (Stamped { value, stamp }, level) = self.client.read_with(options, Query::Range(range).to_bytes()).await?;
-        match answer(&value)? {
+        match decode_answer(&value)? {
             Answer::Range(value) => Ok((Stamped { value, stamp }, level)),
-            _ => Err(OTHER),
+            _ => Err(MISMATCHED_REPLY),
         }
     }
 
     /// Deletes a key.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<Stamped<DeleteReply>, ClientError> {
         self.delete_range(DeleteRange { key: key.into(), ..DeleteRange::default() }).await
     }
 
     /// Deletes a range of keys.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
     pub async fn delete_range(&self, delete: DeleteRange) -> Result<Stamped<DeleteReply>, ClientError> {
         let Stamped { value, stamp } = self.execute(Command::DeleteRange(delete)).await?;
         match value {
             Reply::DeleteRange(value) => Ok(Stamped { value, stamp }),
-            _ => Err(OTHER),
+            _ => Err(MISMATCHED_REPLY),
         }
     }
 
-    /// Runs a transaction: compares, then applies one of two lists of operations. One without writes is a linearizable read.
+    /// Runs a transaction: evaluates the comparisons, then applies one of two lists of operations. A transaction without writes is a
+    /// linearizable read.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute). A failed comparison is not an error.
     pub async fn txn(&self, txn: Txn) -> Result<Stamped<TxnReply>, ClientError> {
         if txn.is_read_only() {
-            let Stamped { value, stamp } = self.ask(Level::Strong, Query::Txn(txn)).await?;
+            let Stamped { value, stamp } = self.query(Level::Strong, Query::Txn(txn)).await?;
             return match value {
                 Answer::Txn(value) => Ok(Stamped { value, stamp }),
-                _ => Err(OTHER),
+                _ => Err(MISMATCHED_REPLY),
             };
         }
         let Stamped { value, stamp } = self.execute(Command::Txn(txn)).await?;
         match value {
             Reply::Txn(value) => Ok(Stamped { value, stamp }),
-            _ => Err(OTHER),
+            _ => Err(MISMATCHED_REPLY),
         }
     }
 
     /// Watches a key or a range of keys, in a namespace that keeps its history. Returns once the watch is created.
-    pub async fn watch(&self, watch: Watch) -> Result<Watching, ClientError> {
-        Watching::open(self.client.clone(), watch).await
+    ///
+    /// # Errors
+    ///
+    /// - [`ClientError::Compacted`] if the start revision has been compacted.
+    /// - [`ClientError::Refused`] if the watch is rejected, for example in a namespace ordered per key.
+    /// - [`ClientError::NotDone`] if no member accepts the watch within the timeout.
+    pub async fn watch(&self, watch: Watch) -> Result<Watcher, ClientError> {
+        Watcher::open(self.client.clone(), watch).await
     }
 
-    /// Grants a lease and keeps it alive until the returned [`Lease`] is dropped. If the client dies, the lease expires after `ttl`, which should
-    /// be several election timeouts. Parts of a second are rounded up.
+    /// Grants a lease and keeps it alive until the returned [`Lease`] is dropped. If the client dies, the lease expires after `ttl`, which
+    /// should be several election timeouts. The TTL is rounded up to whole seconds.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
         Lease::grant(self, ttl).await
     }
 
-    /// Applies any command of the store. A lease without an ID gets one.
+    /// Applies any store command. A lease grant without an ID gets a random one.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Store`] if the store rejects the command, or any error of [`Client::execute`].
     pub async fn execute(&self, command: Command) -> Result<Stamped<Reply>, ClientError> {
         let command = match command {
-            // One that is drawn at random and taken is as good as impossible.
+            // A collision of random IDs is practically impossible.
             Command::LeaseGrant { id: LeaseId(0), ttl_s } => Command::LeaseGrant { id: LeaseId((random() >> 1).max(1) as i64), ttl_s },
             command => command,
         };
@@ -129,25 +184,29 @@ impl Store {
         match Reply::from_bytes(&value) {
             Ok(Reply::Refused(error)) => Err(error.into()),
             Ok(reply) => Ok(Stamped { value: reply, stamp }),
-            Err(malformed) => Err(ClientError::of_reply(&value, &malformed)),
+            Err(malformed) => Err(ClientError::from_invalid_reply(&value, &malformed)),
         }
     }
 
-    /// Answers any query of the store.
-    pub async fn ask(&self, level: impl Into<Freshness>, query: Query) -> Result<Stamped<Answer>, ClientError> {
+    /// Runs any store query.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Store`] if the store rejects the query, or any error of [`Client::read_with`].
+    pub async fn query(&self, level: impl Into<Freshness>, query: Query) -> Result<Stamped<Answer>, ClientError> {
         let Stamped { value, stamp } = self.client.read(level, query.to_bytes()).await?;
-        Ok(Stamped { value: answer(&value)?, stamp })
+        Ok(Stamped { value: decode_answer(&value)?, stamp })
     }
 }
 
-fn answer(body: &Bytes) -> Result<Answer, ClientError> {
+fn decode_answer(body: &Bytes) -> Result<Answer, ClientError> {
     match Reply::from_bytes(body) {
         Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(error.into()),
         Ok(Reply::Read(value)) => Ok(value),
-        Ok(_) => Err(OTHER),
-        Err(malformed) => Err(ClientError::of_reply(body, &malformed)),
+        Ok(_) => Err(MISMATCHED_REPLY),
+        Err(malformed) => Err(ClientError::from_invalid_reply(body, &malformed)),
     }
 }
 
-/// The store answered with the reply to something else.
-const OTHER: ClientError = ClientError::Malformed("it belongs to another request");
+/// The error for a reply of the wrong type.
+const MISMATCHED_REPLY: ClientError = ClientError::Malformed("the reply does not match the request");

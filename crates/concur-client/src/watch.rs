@@ -1,8 +1,8 @@
-//! Watches that outlive the member that serves them.
+//! Watches that survive the failure of the member that serves them.
 //!
-//! Lost, a watch goes on at another member from behind the last revision that was seen: nothing is missed and nothing seen twice.
+//! A broken watch resumes at another member after the last revision seen, so no change is missed or duplicated.
 
-use crate::client::{Client, Tries};
+use crate::client::{Attempts, Client};
 use crate::error::ClientError;
 use bytes::Bytes;
 use concur_proto::concur::v1 as pb;
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// What is watched.
+/// The keys and options of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watch {
     /// The key, or the first of the range.
@@ -21,7 +21,7 @@ pub struct Watch {
     pub range_end: Bytes,
     /// The revision to start at; 0 for the next one.
     pub revision: u64,
-    /// Whether changes have the previous value.
+    /// Whether changes include the previous value.
     pub previous: bool,
 }
 
@@ -34,58 +34,62 @@ pub struct Change {
     pub value: Option<Bytes>,
     /// The revision of the change.
     pub revision: u64,
-    /// The previous value, if the watch asked for it and there was one.
+    /// The previous value, if the watch requested it and there was one.
     pub previous: Bytes,
 }
 
 /// An open watch.
 #[derive(Debug)]
-pub struct Watching {
+pub struct Watcher {
     client: Client,
     watch: Watch,
-    stream: Option<Stream>,
-    /// Changes that came with the first reply.
-    ready: Vec<Change>,
+    stream: Option<WatchStream>,
+    /// Changes that arrived with the first reply.
+    buffered: Vec<Change>,
 }
 
 /// The id of the only watch on a stream.
-const ID: u64 = 1;
+const WATCH_ID: u64 = 1;
 
 #[derive(Debug)]
-struct Stream {
+struct WatchStream {
     replies: Streaming<pb::WatchReply>,
-    /// Open, so that the member does not take the end of the requests for the client's end.
+    /// Kept open, so that the member does not treat the end of the request stream as a disconnect.
     _requests: mpsc::Sender<pb::WatchRequest>,
 }
 
-impl Watching {
+impl Watcher {
     pub(crate) async fn open(client: Client, watch: Watch) -> Result<Self, ClientError> {
-        let mut watching = Self { client, watch, stream: None, ready: Vec::new() };
-        watching.resume().await?;
-        Ok(watching)
+        let mut watcher = Self { client, watch, stream: None, buffered: Vec::new() };
+        watcher.resume().await?;
+        Ok(watcher)
     }
 
-    /// The next changes, in order. Waits for as long as there are none; an error comes when no member serves the watch for the
-    /// client's timeout (calling again goes on trying), or none ever will.
+    /// Waits for the next changes, and returns them in order.
+    ///
+    /// # Errors
+    ///
+    /// - [`ClientError::NotDone`] if no member serves the watch within the client's timeout. Calling again retries.
+    /// - [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue.
     pub async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
         loop {
-            match self.next_here().await? {
+            match self.next_from_stream().await? {
                 Some(changes) => return Ok(changes),
                 None => self.resume().await?,
             }
         }
     }
 
-    /// The next changes from the member that serves the watch; `None` once it no longer does.
-    pub(crate) async fn next_here(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
-        if !self.ready.is_empty() {
-            return Ok(Some(std::mem::take(&mut self.ready)));
+    /// The next changes from the current stream; `None` once that stream has ended.
+    pub(crate) async fn next_from_stream(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
+        if !self.buffered.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.buffered)));
         }
-        // A reply that is not taken in whole is asked for again: the revision moves only with it.
+        // The resume revision advances only with a complete reply, so a partly received reply is requested again.
         while let Some(stream) = &mut self.stream
             && let Ok(Some(reply)) = stream.replies.message().await
         {
-            if let Some(changes) = self.take(reply)? {
+            if let Some(changes) = self.handle_reply(reply)? {
                 return Ok(Some(changes));
             }
         }
@@ -93,8 +97,8 @@ impl Watching {
         Ok(None)
     }
 
-    /// Takes a reply in; returns its changes, if it has any.
-    fn take(&mut self, reply: pb::WatchReply) -> Result<Option<Vec<Change>>, ClientError> {
+    /// Handles a reply, and returns its changes if it has any.
+    fn handle_reply(&mut self, reply: pb::WatchReply) -> Result<Option<Vec<Change>>, ClientError> {
         if reply.compacted > 0 {
             return Err(ClientError::Compacted { oldest: reply.compacted });
         }
@@ -103,41 +107,41 @@ impl Watching {
             return if reply.elsewhere { Ok(None) } else { Err(ClientError::Refused(reply.ended)) };
         }
         self.watch.revision = self.watch.revision.max(reply.revision + 1);
-        let changes: Vec<Change> = reply.events.into_iter().map(change).collect();
+        let changes: Vec<Change> = reply.events.into_iter().map(change_from_event).collect();
         Ok((!changes.is_empty()).then_some(changes))
     }
 
     /// Finds a member that serves the watch.
     async fn resume(&mut self) -> Result<(), ClientError> {
         let client = self.client.clone();
-        let deadline = Instant::now() + client.shared.options.timeout;
-        let mut tries = Tries::new(&client.shared, deadline, false);
+        let deadline = Instant::now() + client.inner.options.timeout;
+        let mut attempts = Attempts::new(&client.inner, deadline, false);
         loop {
-            match self.start(&mut tries).await? {
+            match self.create_watch(&mut attempts).await? {
                 Ok(()) => return Ok(()),
-                Err(status) => tries.failed(&status).await?,
+                Err(status) => attempts.handle_failure(&status).await?,
             }
         }
     }
 
-    /// Asks the current member. The first reply says that the watch stands.
-    async fn start(&mut self, tries: &mut Tries<'_>) -> Result<Result<(), Status>, ClientError> {
-        let options = &self.client.shared.options;
-        let (place, mut member) = self.client.shared.members.current(options.answer_bytes_max);
-        tries.speaks_to(place);
+    /// Creates the watch at the current member. The first reply confirms it.
+    async fn create_watch(&mut self, attempts: &mut Attempts<'_>) -> Result<Result<(), Status>, ClientError> {
+        let options = &self.client.inner.options;
+        let (member_index, mut member) = self.client.inner.members.current(options.answer_bytes_max);
+        attempts.set_member(member_index);
         let Watch { key, range_end, revision, previous } = self.watch.clone();
-        let create = pb::WatchCreate { id: ID, namespace: options.namespace.clone(), key, range_end, revision, previous };
+        let create = pb::WatchCreate { id: WATCH_ID, namespace: options.namespace.clone(), key, range_end, revision, previous };
         let opening = async {
             let (requests, stream) = mpsc::channel(1);
             let request = pb::WatchRequest { request: Some(Asked::Create(create)) };
-            requests.send(request).await.map_err(|_| Status::internal("the requests' queue is closed"))?;
+            requests.send(request).await.map_err(|_| Status::internal("the request queue is closed"))?;
             let mut replies = member.watch(ReceiverStream::new(stream)).await?.into_inner();
             let first = replies.message().await?.ok_or_else(|| Status::unavailable("the member ended the watch"))?;
-            Ok((first, Stream { replies, _requests: requests }))
+            Ok((first, WatchStream { replies, _requests: requests }))
         };
         let opened = match tokio::time::timeout(options.attempt_time_max, opening).await {
             Ok(opened) => opened,
-            Err(_) => Err(Status::deadline_exceeded("no answer in time")),
+            Err(_) => Err(Status::deadline_exceeded("the request timed out")),
         };
         let (first, stream) = match opened {
             Ok(opened) => opened,
@@ -147,12 +151,12 @@ impl Watching {
             return Ok(Err(Status::unavailable(first.ended)));
         }
         self.stream = Some(stream);
-        self.ready = self.take(first)?.unwrap_or_default();
+        self.buffered = self.handle_reply(first)?.unwrap_or_default();
         Ok(Ok(()))
     }
 }
 
-fn change(event: pb::WatchEvent) -> Change {
+fn change_from_event(event: pb::WatchEvent) -> Change {
     let deleted = event.kind == pb::watch_event::Kind::Delete as i32;
     let value = if deleted { None } else { Some(event.value) };
     Change { key: event.key, value, revision: event.revision, previous: event.previous }

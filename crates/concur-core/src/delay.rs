@@ -1,72 +1,74 @@
-//! The latency of a decision in an idle system, in closed forms of the round trips.
+//! Closed forms for the commit latency of an idle system, in terms of round-trip times.
 //!
-//! Idle means no queueing, no disk or processor time, a stable leader where there is one, and a client beside a replica. A write then waits
-//! for the protocol's messages alone, and a simulator without jitter measures exactly these values.
+//! Idle means no queueing, no disk or CPU time, a stable leader (if the protocol has one), and a client colocated with a replica. A write
+//! then waits only for the protocol's messages, and a simulator without jitter measures exactly these values.
 
 use crate::{Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use std::ops::Add;
 use std::time::Duration;
 
-/// What a write waits for if its client sits beside a replica.
+/// The latency model of a write whose client is colocated with a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Delay {
     /// The round trip to the leader, and the leader's round trip to its nearest quorum.
     Leader,
     /// Two round trips to the nearest quorum: prepare, then accept.
     TwoRounds,
-    /// A round trip to the nearest quorum; and one to every replica that has not yet said that it proposes nothing before this write.
+    /// A round trip to the nearest quorum, and one to every replica that has not yet skipped its slots before this write.
     Turns,
     /// A round trip to the nearest fast quorum; if commands collide, another one to the nearest quorum.
     Fast,
 }
 
 impl Delay {
-    /// The shortest time that a write from `site` takes. `rtt[a][b]` is the round trip between replicas `a` and `b`, and `leader` is the
-    /// leader's number, where the protocol has one.
+    /// The minimum latency of a write from `site`. `rtt[a][b]` is the round-trip time between replicas `a` and `b`, and `leader` is the
+    /// leader's index, if the protocol has a leader.
     ///
     /// # Panics
-    /// If the table has no row or column for one of them.
-    pub fn least(self, quorums: &QuorumSystem, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
-        self.least_of(|phase, site| nearest(quorums, phase, &rtt[site]), |a, b| rtt[a][b], leader, site)
+    ///
+    /// If `rtt` has no row or column for `site` or `leader`.
+    pub fn min_latency(self, quorums: &QuorumSystem, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
+        self.min_latency_with(|phase, site| nearest_quorum_rtt(quorums, phase, &rtt[site]), |a, b| rtt[a][b], leader, site)
     }
 
-    /// The same for who knows already how far each replica's nearest quorums are, and looks at very many systems.
-    pub fn least_of<T: Add<Output = T>>(
+    /// Like [`min_latency`](Self::min_latency), with precomputed quorum round-trip times. Suits callers that evaluate many systems.
+    pub fn min_latency_with<T: Add<Output = T>>(
         self,
-        nearest: impl Fn(Phase, usize) -> T,
-        between: impl Fn(usize, usize) -> T,
+        quorum_rtt: impl Fn(Phase, usize) -> T,
+        rtt_between: impl Fn(usize, usize) -> T,
         leader: usize,
         site: usize,
     ) -> T {
         match self {
-            Self::Leader => between(site, leader) + nearest(Phase::Accept, leader),
-            Self::TwoRounds => nearest(Phase::Prepare, site) + nearest(Phase::Accept, site),
-            Self::Turns => nearest(Phase::Accept, site),
-            Self::Fast => nearest(Phase::Fast, site),
+            Self::Leader => rtt_between(site, leader) + quorum_rtt(Phase::Accept, leader),
+            Self::TwoRounds => quorum_rtt(Phase::Prepare, site) + quorum_rtt(Phase::Accept, site),
+            Self::Turns => quorum_rtt(Phase::Accept, site),
+            Self::Fast => quorum_rtt(Phase::Fast, site),
         }
     }
 
-    /// The longest time that a write takes while clients elsewhere write too, if it loses at most one collision and nothing else delays it.
-    pub fn most(self, quorums: &QuorumSystem, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
-        let least = self.least(quorums, rtt, leader, site);
+    /// The maximum latency of a write while clients at other sites also write, if it loses at most one collision and nothing else delays
+    /// it.
+    pub fn max_latency(self, quorums: &QuorumSystem, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
+        let min = self.min_latency(quorums, rtt, leader, site);
         match self {
-            Self::Leader => least,
-            Self::TwoRounds => least * 2,
-            Self::Turns => rtt[site].iter().copied().max().unwrap_or_default().max(least),
-            Self::Fast => least + nearest(quorums, Phase::Accept, &rtt[site]),
+            Self::Leader => min,
+            Self::TwoRounds => min * 2,
+            Self::Turns => rtt[site].iter().copied().max().unwrap_or_default().max(min),
+            Self::Fast => min + nearest_quorum_rtt(quorums, Phase::Accept, &rtt[site]),
         }
     }
 }
 
-/// The round trip after which a quorum has answered, given each replica's round trip; [`Duration::MAX`] if there is no quorum.
-pub fn nearest(quorums: &QuorumSystem, phase: Phase, row: &[Duration]) -> Duration {
-    let mut order: Vec<(Duration, ReplicaId)> = row.iter().enumerate().map(|(n, &after)| (after, ReplicaId(n as u8))).collect();
+/// The round-trip time to the nearest quorum, given the round-trip time to each replica; [`Duration::MAX`] if there is no quorum.
+pub fn nearest_quorum_rtt(quorums: &QuorumSystem, phase: Phase, row: &[Duration]) -> Duration {
+    let mut order: Vec<(Duration, ReplicaId)> = row.iter().enumerate().map(|(n, &round_trip)| (round_trip, ReplicaId(n as u8))).collect();
     order.sort_unstable();
-    let mut answered = ReplicaSet::EMPTY;
-    for (after, id) in order {
-        answered.insert(id);
-        if quorums.is_quorum(phase, answered) {
-            return after;
+    let mut responders = ReplicaSet::EMPTY;
+    for (round_trip, id) in order {
+        responders.insert(id);
+        if quorums.is_quorum(phase, responders) {
+            return round_trip;
         }
     }
     Duration::MAX
@@ -81,14 +83,14 @@ mod tests {
         let quorums = QuorumSystem::majority(ReplicaSet::first(5));
         let row = |site: u64| (0..5_u64).map(|other| Duration::from_millis(10 * site.abs_diff(other))).collect();
         let rtt: Vec<Vec<Duration>> = (0..5).map(row).collect();
-        let at = |delay: Delay, site| {
+        let bounds_ms = |delay: Delay, site| {
             let millis = |d: Duration| d.as_millis();
-            (millis(delay.least(&quorums, &rtt, 2, site)), millis(delay.most(&quorums, &rtt, 2, site)))
+            (millis(delay.min_latency(&quorums, &rtt, 2, site)), millis(delay.max_latency(&quorums, &rtt, 2, site)))
         };
-        assert_eq!(at(Delay::Leader, 0), (30, 30));
-        assert_eq!(at(Delay::TwoRounds, 0), (40, 80));
-        assert_eq!(at(Delay::Turns, 0), (20, 40));
-        assert_eq!(at(Delay::Fast, 0), (30, 50));
-        assert_eq!(at(Delay::Turns, 2), (10, 20));
+        assert_eq!(bounds_ms(Delay::Leader, 0), (30, 30));
+        assert_eq!(bounds_ms(Delay::TwoRounds, 0), (40, 80));
+        assert_eq!(bounds_ms(Delay::Turns, 0), (20, 40));
+        assert_eq!(bounds_ms(Delay::Fast, 0), (30, 50));
+        assert_eq!(bounds_ms(Delay::Turns, 2), (10, 20));
     }
 }

@@ -1,10 +1,10 @@
-//! Read and write sets: how a state machine says which commands conflict.
+//! Read and write sets, with which a state machine declares conflicts between commands.
 
 use crate::wire_enum;
 use bytes::Bytes;
 
-/// The keys that a command, batch or read touches: its read and write sets. Two footprints conflict if one writes what the other reads or
-/// writes. Replicas may apply commands that do not conflict in different orders.
+/// The read and write sets of a command, batch or read. Two footprints conflict if one writes a key that the other reads or writes.
+/// Replicas may apply non-conflicting commands in different orders.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Footprint {
     /// Conflicts with every other footprint, empty ones included.
@@ -53,7 +53,7 @@ impl Footprint {
         let (Self::Spans { reads, writes }, Self::Spans { reads: r, writes: w }) = (self, other) else {
             return true;
         };
-        touch(writes, w) || touch(writes, r) || touch(reads, w)
+        spans_overlap(writes, w) || spans_overlap(writes, r) || spans_overlap(reads, w)
     }
 
     /// Adds the keys of `other`, as a batch does for each of its commands.
@@ -68,7 +68,7 @@ impl Footprint {
         }
     }
 
-    /// About how many bytes the encoding takes.
+    /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Everything => 1,
@@ -88,19 +88,19 @@ impl Footprint {
 }
 
 /// Whether a span of `a` shares a key with one of `b`. Takes linear time for the keys of normalised footprints, which large batches have.
-fn touch(a: &[Span], b: &[Span]) -> bool {
+fn spans_overlap(a: &[Span], b: &[Span]) -> bool {
     let pairwise = |a: &[Span], b: &[Span]| a.iter().any(|x| b.iter().any(|y| x.intersects(y)));
     if a.len().min(b.len()) <= 2 || !a.is_sorted() || !b.is_sorted() {
         return pairwise(a, b);
     }
     // Single keys sort before ranges.
     let split = |spans: &[Span]| spans.partition_point(|span| matches!(span, Span::Key(_)));
-    let ((a, wide_a), (b, wide_b)) = (a.split_at(split(a)), b.split_at(split(b)));
-    share(a, b) || pairwise(wide_a, b) || pairwise(a, wide_b) || pairwise(wide_a, wide_b)
+    let ((a, ranges_a), (b, ranges_b)) = (a.split_at(split(a)), b.split_at(split(b)));
+    have_common_span(a, b) || pairwise(ranges_a, b) || pairwise(a, ranges_b) || pairwise(ranges_a, ranges_b)
 }
 
 /// Whether two sorted lists have a common element.
-fn share(mut a: &[Span], mut b: &[Span]) -> bool {
+fn have_common_span(mut a: &[Span], mut b: &[Span]) -> bool {
     while let (Some(x), Some(y)) = (a.first(), b.first()) {
         match x.cmp(y) {
             std::cmp::Ordering::Less => a = &a[1..],
@@ -161,7 +161,7 @@ mod tests {
             end: Bytes::from_static(b.as_bytes()),
         };
         let from = |a: &'static str| Span::From(Bytes::from_static(a.as_bytes()));
-        for (a, b, meet) in [
+        for (a, b, intersects) in [
             (key("a"), key("a"), true),
             (key("a"), key("b"), false),
             (key("b"), range("a", "b"), false),
@@ -173,15 +173,15 @@ mod tests {
             (from("a"), range("b", "c"), true),
             (from("x"), from("y"), true),
         ] {
-            assert_eq!(a.intersects(&b), meet, "{a:?} {b:?}");
-            assert_eq!(b.intersects(&a), meet, "{b:?} {a:?}");
+            assert_eq!(a.intersects(&b), intersects, "{a:?} {b:?}");
+            assert_eq!(b.intersects(&a), intersects, "{b:?} {a:?}");
         }
     }
 
     #[test]
-    fn sorted_spans_touch_where_any_two_intersect() {
+    fn sorted_overlap_agrees_with_pairwise_intersection() {
         let mut rng = crate::Rng::new(1);
-        let mut met = [0; 2];
+        let mut outcomes = [0; 2];
         for _ in 0..2_000 {
             let mut draw = || {
                 let key = |n: u64| Bytes::copy_from_slice(&n.to_be_bytes());
@@ -196,10 +196,10 @@ mod tests {
             };
             let (a, b) = (draw(), draw());
             let expected = a.iter().any(|x| b.iter().any(|y| x.intersects(y)));
-            assert_eq!(touch(&a, &b), expected, "{a:?} {b:?}");
-            met[usize::from(expected)] += 1;
+            assert_eq!(spans_overlap(&a, &b), expected, "{a:?} {b:?}");
+            outcomes[usize::from(expected)] += 1;
         }
-        assert!(met.iter().all(|&met| met > 200), "{met:?}");
+        assert!(outcomes.iter().all(|&outcomes| outcomes > 200), "{outcomes:?}");
     }
 
     #[test]

@@ -59,8 +59,8 @@ impl Frontier {
         if self.epoch != other.epoch {
             return self.epoch > other.epoch;
         }
-        let none = Lane::default();
-        other.lanes.iter().enumerate().all(|(i, theirs)| self.lanes.get(i).unwrap_or(&none).covers(theirs))
+        let empty = Lane::default();
+        other.lanes.iter().enumerate().all(|(i, theirs)| self.lanes.get(i).unwrap_or(&empty).covers(theirs))
     }
 
     /// Adds everything in `other`. If the epochs differ, the later frontier remains.
@@ -79,9 +79,9 @@ impl Frontier {
         }
     }
 
-    /// Keeps what both have applied, rounded down to a prefix of each lane. If the epochs differ, the earlier frontier remains. Truncation
-    /// uses this to find what every replica has.
-    pub fn keep_prefix(&mut self, other: &Frontier) {
+    /// Intersects with `other` and rounds down to a prefix of each lane. If the epochs differ, the earlier frontier remains. Truncation
+    /// uses this to find the instances that every replica has applied.
+    pub fn intersect_prefix(&mut self, other: &Frontier) {
         if other.epoch < self.epoch {
             return self.clone_from(other);
         }
@@ -96,27 +96,27 @@ impl Frontier {
 
     /// The first instance in `other`, a frontier of the same epoch, that is not in this one.
     pub fn first_missing(&self, other: &Frontier) -> Option<Instance> {
-        let none = Lane::default();
+        let empty = Lane::default();
         let mut lanes = other.lanes.iter().enumerate();
         lanes.find_map(|(index, theirs)| {
-            let number = self.lanes.get(index).unwrap_or(&none).first_missing(theirs)?;
+            let number = self.lanes.get(index).unwrap_or(&empty).first_missing(theirs)?;
             Some(Instance { lane: LaneId(index as u8), number })
         })
     }
 
-    /// Leaves each lane at most so many ranges beyond its prefix. The first ones become part of the prefix, with what lies before them, so that
-    /// the frontier includes more and never less.
-    pub fn round_up(&mut self, pieces_max: usize) {
+    /// Limits each lane to `ranges_max` ranges beyond its prefix. The lowest ranges, and the gaps before them, are merged into the prefix,
+    /// so the frontier can only grow.
+    pub fn round_up(&mut self, ranges_max: usize) {
         for lane in &mut self.lanes {
-            let last = lane.beyond.pieces().saturating_sub(pieces_max).checked_sub(1);
+            let last = lane.beyond.range_count().saturating_sub(ranges_max).checked_sub(1);
             if let Some(range) = last.and_then(|last| lane.beyond.iter().nth(last)) {
                 lane.below = range.end;
-                lane.absorb();
+                lane.extend_prefix();
             }
         }
     }
 
-    /// How many instances are applied, or `u64::MAX` if they cannot be counted.
+    /// The number of applied instances, saturating at `u64::MAX`.
     pub fn count(&self) -> u64 {
         self.lanes.iter().fold(0, |count: u64, lane| count.saturating_add(lane.below).saturating_add(lane.beyond.count()))
     }
@@ -137,7 +137,7 @@ impl Lane {
             return self.beyond.insert(number);
         }
         self.below += 1;
-        self.absorb();
+        self.extend_prefix();
         true
     }
 
@@ -165,11 +165,11 @@ impl Lane {
         for r in other.beyond.iter() {
             self.beyond.insert_range(r);
         }
-        self.absorb();
+        self.extend_prefix();
     }
 
     /// Moves the numbers of `beyond` that continue the prefix into it.
-    fn absorb(&mut self) {
+    fn extend_prefix(&mut self) {
         self.beyond.remove_below(self.below);
         if let Some(end) = self.beyond.end_of_run(self.below) {
             self.below = end;
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_found_and_rounding_never_leaves_anything_out() {
+    fn first_missing_is_exact_and_round_up_only_adds_instances() {
         let mut rng = crate::Rng::new(3);
         for _ in 0..500 {
             let mut draw = |count: u64| {
@@ -246,15 +246,18 @@ mod tests {
                 }
                 f
             };
-            let (some, other) = (draw(12), draw(12));
+            let (frontier, other) = (draw(12), draw(12));
             let all = (0..3).flat_map(|lane| (0..12).map(move |number| Instance { lane: LaneId(lane), number }));
-            let missing = all.clone().find(|at| other.contains(*at) && !some.contains(*at));
-            assert_eq!(some.first_missing(&other), missing, "{some:?} and {other:?}");
-            assert_eq!(some.first_missing(&other).is_none(), some.covers(&other));
-            for pieces in 0..3 {
-                let mut rounded = some.clone();
-                rounded.round_up(pieces);
-                assert!(rounded.covers(&some) && rounded.lanes.iter().all(|lane| lane.beyond.pieces() <= pieces), "{some:?} {rounded:?}");
+            let missing = all.clone().find(|at| other.contains(*at) && !frontier.contains(*at));
+            assert_eq!(frontier.first_missing(&other), missing, "{frontier:?} and {other:?}");
+            assert_eq!(frontier.first_missing(&other).is_none(), frontier.covers(&other));
+            for ranges in 0..3 {
+                let mut rounded = frontier.clone();
+                rounded.round_up(ranges);
+                assert!(
+                    rounded.covers(&frontier) && rounded.lanes.iter().all(|lane| lane.beyond.range_count() <= ranges),
+                    "{frontier:?} {rounded:?}"
+                );
                 assert_eq!(Frontier::from_bytes(&rounded.to_bytes()), Ok(rounded));
             }
         }

@@ -1,13 +1,13 @@
-//! Typed numbers: replicas, epochs, instances, batches, ballots, tickets.
+//! Typed identifiers: replicas, epochs, instances, batches, ballots and tickets.
 
 use crate::{Malformed, Reader, Wire, wire_newtype, wire_struct};
 use std::fmt;
 
-/// How many replicas, whatever their roles, one configuration of a group can hold.
+/// The maximum number of replicas, of any role, in one configuration of a group.
 pub const REPLICAS_MAX: usize = 64;
 
-/// A replica's number in its group's configuration, `0..64`. The configuration maps it to a member and its addresses. A later epoch may
-/// give the number to another member; peers tell the two apart by boot counts.
+/// A replica's number in its group's configuration, in `0..64`. The configuration maps it to a member and its addresses. A later epoch may
+/// reuse the number for another member; peers distinguish the two by their boot counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ReplicaId(pub u8);
 
@@ -34,7 +34,7 @@ impl Wire for ReplicaId {
 pub struct ReplicaSet(pub u64);
 
 impl ReplicaSet {
-    /// No replica.
+    /// The empty set.
     pub const EMPTY: Self = Self(0);
 
     /// Replicas `0..n`.
@@ -43,7 +43,7 @@ impl ReplicaSet {
         if n == REPLICAS_MAX { Self(u64::MAX) } else { Self((1 << n) - 1) }
     }
 
-    /// Only `id`.
+    /// The set that contains only `id`.
     pub fn one(id: ReplicaId) -> Self {
         Self(1 << id.0)
     }
@@ -53,11 +53,11 @@ impl ReplicaSet {
         self.0 & (1 << id.0) != 0
     }
 
-    /// Adds `id`; true if it was not there.
+    /// Adds `id`, and returns whether it was absent.
     pub fn insert(&mut self, id: ReplicaId) -> bool {
-        let was = self.contains(id);
+        let was_present = self.contains(id);
         self.0 |= 1 << id.0;
-        !was
+        !was_present
     }
 
     /// Removes `id`.
@@ -65,7 +65,7 @@ impl ReplicaSet {
         self.0 &= !(1 << id.0);
     }
 
-    /// The set and `id`.
+    /// The set with `id` added.
     pub fn with(self, id: ReplicaId) -> Self {
         Self(self.0 | 1 << id.0)
     }
@@ -95,25 +95,25 @@ impl ReplicaSet {
         self.0 & !other.0 == 0
     }
 
-    /// How many replicas it holds.
+    /// The number of replicas.
     pub fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// Whether it holds no replica.
+    /// Whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
     /// The replicas, in ascending order.
     pub fn iter(self) -> impl Iterator<Item = ReplicaId> + Clone {
-        let mut left = self.0;
+        let mut remaining = self.0;
         std::iter::from_fn(move || {
-            if left == 0 {
+            if remaining == 0 {
                 return None;
             }
-            let n = left.trailing_zeros();
-            left &= left - 1;
+            let n = remaining.trailing_zeros();
+            remaining &= remaining - 1;
             Some(ReplicaId(n as u8))
         })
     }
@@ -143,7 +143,7 @@ pub struct GroupId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LaneId(pub u8);
 
-/// The place in which one value is decided, within one epoch. Numbers start at 0 in each lane.
+/// A consensus instance: the position at which one value is decided, within one epoch. Numbers start at 0 in each lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instance {
     /// The lane.
@@ -176,7 +176,7 @@ impl fmt::Display for Instance {
 pub struct Run {
     /// The first instance.
     pub first: Instance,
-    /// How many instances, at least one.
+    /// The number of instances, at least one.
     pub count: u64,
 }
 
@@ -194,19 +194,19 @@ impl From<Instance> for Run {
     }
 }
 
-/// How many times a member has started, counted durably. Peers refuse a member whose count is lower than one that they have seen.
+/// A durable count of a member's starts. Peers reject a member whose count is lower than a count that they have already seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct BootCount(pub u64);
 
-/// The permanent name of a batch: its origin, the run of that origin's process, and a number within the run. The name stays the same
-/// however often the batch is proposed, so every replica can tell whether it has applied the batch.
+/// The unique id of a batch: its origin, the origin's boot count, and a sequence number within that boot. The id is the same in every
+/// re-proposal, so every replica can detect a batch that it has already applied.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchId {
-    /// The replica where the clients of its commands wait.
+    /// The replica that received the batch's commands from clients.
     pub origin: ReplicaId,
-    /// That replica's run.
+    /// That replica's boot count.
     pub boot: BootCount,
-    /// The number of the batch in that run.
+    /// The sequence number within that boot.
     pub number: u64,
 }
 
@@ -219,8 +219,8 @@ impl Wire for BatchId {
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let id = Self { origin: Wire::get(r)?, boot: Wire::get(r)?, number: Wire::get(r)? };
-        // The numbers that ran are kept as half-open ranges.
-        if id.number == u64::MAX { Err(Malformed { what: "number of a batch" }) } else { Ok(id) }
+        // Applied numbers are stored as half-open ranges, which cannot contain `u64::MAX`.
+        if id.number == u64::MAX { Err(Malformed { what: "batch number" }) } else { Ok(id) }
     }
 }
 
@@ -239,17 +239,17 @@ pub struct Ballot {
     pub owner: ReplicaId,
 }
 
-/// The how-manieth record that a replica persisted in this run of its process; durable through a ticket means that it and all
-/// before it are.
+/// The sequence number of a record that a replica persisted since its process started. "Durable through a ticket" means that this record
+/// and all earlier ones are durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Ticket(pub u64);
 
-/// A round of reads that wait for one barrier. Never used again in a run of a process; carries the run's boot count.
+/// The id of a round of reads that share one read barrier. It includes the boot count, and is never reused within a boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId {
-    /// The run.
+    /// The boot count.
     pub boot: BootCount,
-    /// The number in the run.
+    /// The sequence number within that boot.
     pub number: u64,
 }
 

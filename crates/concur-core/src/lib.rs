@@ -1,49 +1,51 @@
-//! The contract of Concur.
+//! The core types and traits that all Concur crates share.
 //!
-//! Everything that the other crates agree on stands here: typed numbers ([`ReplicaId`], [`Epoch`], [`Instance`], [`BatchId`]), what a group
-//! decides ([`Value`]) and how far a replica has applied it ([`Frontier`]), which commands conflict ([`Footprint`]), which sets of replicas
-//! form a quorum ([`QuorumSystem`]), what a replicated program is ([`StateMachine`]), and above all what a consensus protocol is:
-//! [`Protocol`], a state machine that takes an [`Input`] and asks for [`Effect`]s.
+//! - [`Protocol`]: a consensus protocol, as a state machine that takes an [`Input`] and returns [`Effect`]s.
+//! - [`StateMachine`]: the replicated application.
+//! - [`Value`] and [`Frontier`]: a decided value, and a replica's applied position.
+//! - [`Footprint`]: the read and write sets that determine which commands conflict.
+//! - [`QuorumSystem`]: the sets of replicas that form a quorum.
+//! - [`ReplicaId`], [`Epoch`], [`Instance`] and [`BatchId`]: typed identifiers.
 //!
 //! The crate contains no protocol, performs no I/O and reads no clock: time and randomness are arguments ([`Time`], [`Rng`]). Transport,
 //! log truncation and membership belong to other crates.
 
 mod delay;
-mod disk;
-mod entries;
-mod erased;
+mod encoded_entries;
 mod footprint;
 mod frontier;
 mod ids;
-mod level;
-mod machine;
+mod model_disk;
 mod protocol;
 mod quorum;
-mod ranges;
-mod stored;
+mod range_set;
+mod read_level;
+mod read_token;
+mod state_machine;
+mod stored_state;
 mod time;
-mod token;
 mod trace;
+mod type_erasure;
 mod units;
 mod value;
 pub mod wire;
 
 pub use delay::*;
-pub use disk::*;
-pub use entries::{EncodedEntries, EntriesEncoder};
-pub use erased::*;
+pub use encoded_entries::{EncodedEntries, EntriesEncoder};
 pub use footprint::*;
 pub use frontier::*;
 pub use ids::*;
-pub use level::*;
-pub use machine::*;
+pub use model_disk::*;
 pub use protocol::*;
 pub use quorum::*;
-pub use ranges::*;
-pub use stored::{StateLost, StoredImage};
+pub use range_set::*;
+pub use read_level::*;
+pub use read_token::*;
+pub use state_machine::*;
+pub use stored_state::{StateLost, StoredState};
 pub use time::*;
-pub use token::*;
 pub use trace::*;
+pub use type_erasure::*;
 pub use units::*;
 pub use value::*;
 pub use wire::{Malformed, Reader, Wire};

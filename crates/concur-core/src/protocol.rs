@@ -1,15 +1,15 @@
-//! The contract of a protocol: one replica's vote in one epoch of one group, as a state machine with a single entry point.
+//! The [`Protocol`] trait: one voter's consensus logic for one epoch of one group, as a state machine with a single entry point.
 //!
-//! A protocol takes an [`Input`] and asks for [`Effect`]s; it performs none. Durability order is data: a message sent with
-//! [`Context::send`] leaves once every record persisted before it is durable. This holds for messages to oneself too, so a replica counts
-//! its own vote only once that vote is on disk. [`Context::send_after`] names the one record that a message waits for; it is allowed only
-//! where a restart that loses the later records cannot contradict the message.
+//! A protocol takes an [`Input`] and returns [`Effect`]s; it performs none of them. Durability ordering is explicit: a message sent with
+//! [`Context::send`] is released once every record persisted before it is durable. This includes messages to the sender itself, so a
+//! replica counts its own vote only once that vote is on disk. [`Context::send_after`] names the record that a message waits for; it is
+//! allowed only if a restart that loses the later records cannot contradict the message.
 //!
 //! For example, a Raft leader persists an entry as record 7 and sends the Append with `send_after(6, …)`: the followers write the entry
 //! while the leader's own fsync runs. Its acknowledgement to itself uses `send` and so waits for record 7.
 //!
-//! The contract leaves out membership, log positions, truncation, leaders, snapshots, sockets and clocks. What every protocol needs in the
-//! same form (batching, forwarding, retries, at-most-once, catch-up by snapshot) belongs to the replica.
+//! The trait leaves out membership, log positions, truncation, leaders, snapshots, sockets and clocks. The replica implements the
+//! mechanisms that all protocols share: batching, forwarding, retries, deduplication and catch-up by snapshot.
 
 use crate::{
     BatchId, BootCount, Delay, Epoch, Frontier, GroupId, Instance, LaneId, Phase, QuorumSystem, ReadId, ReplicaId, ReplicaSet, Rng, Run,
@@ -20,10 +20,10 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One replica's vote in one epoch of one group.
+/// One voter's consensus logic for one epoch of one group.
 ///
-/// `step` cannot fail. It drops a malformed or stale message with a note, and panics if an invariant of its own state is broken. Links
-/// lose, duplicate, delay and reorder messages; a protocol retransmits by timers.
+/// `step` cannot fail. It drops a malformed or stale message with a trace note, and panics if an internal invariant is violated. Links
+/// lose, duplicate, delay and reorder messages; a protocol retransmits on timers.
 pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
     /// The messages that replicas send each other.
     type Message: Wire + Clone + Hash + fmt::Debug + Urgent;
@@ -35,44 +35,49 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
     type Order: Order;
     /// Its name, guarantees and costs, for the registry.
     const TRAITS: Traits;
-    /// Whether any two prepare quorums must share a voter. They must wherever a leader takes a quorum's promises as proof that nobody else
-    /// leads. They need not in Classic Paxos, where each proposer has ballots of its own.
+    /// Whether any two prepare quorums must intersect. They must if a leader treats a quorum of promises as proof that no other replica
+    /// leads. They need not in Classic Paxos, where each proposer has its own ballots.
     const PREPARES_MEET: bool = !matches!(Self::TRAITS.family, Family::Classic);
 
-    /// The quorums it needs among these voters, unless the user chose others.
+    /// The default quorum system for these voters. The user may override it.
     fn quorums(voters: ReplicaSet) -> QuorumSystem {
         QuorumSystem::majority(voters)
     }
 
-    /// Starts this replica's vote from its records, of which a new replica has none. Calls [`Context::decide`] again for every decision
-    /// beyond the mark that the records hold; deciding the same value twice has no effect.
+    /// Recovers the protocol from its records; a new replica has none. Calls [`Context::decide`] again for every recorded decision beyond
+    /// the mark; deciding the same value twice has no effect.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if the records or the mark are inconsistent.
     fn recover(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt>;
 
-    /// Takes one input.
+    /// Handles one input.
     fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>);
 
-    /// The records that still matter: recovering from these alone gives the same state as recovering from everything persisted so far.
+    /// The records that recovery still needs: recovering from these alone gives the same state as recovering from all records persisted so
+    /// far.
     fn checkpoint(&self) -> Vec<Self::Record>;
 
-    /// Its state for people and tests, in one shape for every protocol.
+    /// The protocol's state in a protocol-independent form, for status output and tests.
     fn inspect(&self) -> Inspection;
 
-    /// If this replica leads: the voters that have answered every proposal that is decided. A quorum of them gets the next proposal at
-    /// once, and the others may get it a moment later. By default none is known, and everybody gets everything at once.
+    /// On a leader: the voters that have acknowledged every decided proposal. A quorum of them receives the next proposal immediately, and
+    /// sends to the others may be deferred briefly. The default is the empty set, so no send is deferred.
     fn up_to_date(&self) -> ReplicaSet {
         ReplicaSet::EMPTY
     }
 }
 
-/// Whether a message travels ahead of bulk data: elections, heartbeats, leases.
+/// The send priority of a message. Elections, heartbeats and leases travel ahead of bulk data.
 pub trait Urgent {
-    /// True if it travels in the urgent lane.
+    /// Whether the message travels in the urgent lane.
     fn urgent(&self) -> bool {
         false
     }
 
-    /// True for a short message that only tells what was just decided. If no client waits at its receiver, it may wait a moment for the
-    /// next message.
+    /// Whether this is a short message that only announces a recent decision. If no client waits at the receiver, it may be deferred
+    /// briefly and sent with the next message.
     fn is_notice(&self) -> bool {
         false
     }
@@ -89,23 +94,24 @@ pub trait Order: Wire + Clone + PartialEq + Hash + fmt::Debug {
 
 impl Order for () {}
 
-/// What a replica recovers from.
+/// The durable state from which a protocol recovers.
 #[derive(Debug, Clone)]
 pub struct Boot<P: Protocol> {
     /// The records from the last checkpoint on, oldest first; the checkpoint's own records are included.
     pub records: Vec<P::Record>,
-    /// How far this replica's durable state has been applied.
+    /// The applied position of this replica's durable state.
     pub mark: Mark<P::Order>,
-    /// The first leader of the epoch, as the reconfiguration entry before it names it.
+    /// The first leader of the epoch, as named by the reconfiguration entry that started it.
     pub first: Option<ReplicaId>,
     /// Whether this run of the process entered the epoch. Only then may `first` lead without an election: a later run cannot know what the
     /// earlier one proposed under the same ballot.
     pub fresh: bool,
-    /// Which run of the process this is.
+    /// The boot count of this process.
     pub boot: BootCount,
 }
 
-/// An applied position: a frontier, and the order of the last instance applied in each lane. A protocol needs both to go on from there.
+/// An applied position: a frontier, and the order of the last instance applied in each lane. A protocol needs both to resume from that
+/// position.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Mark<O> {
     /// The applied instances.
@@ -136,7 +142,7 @@ impl<O: Wire> Wire for Mark<O> {
     }
 }
 
-/// What a replica hands to its protocol.
+/// An input from the replica to its protocol.
 #[derive(Debug, Clone)]
 pub enum Input<P: Protocol> {
     /// Propose this batch or reconfiguration entry. This replica or another may have proposed it before, under the same id.
@@ -150,12 +156,12 @@ pub enum Input<P: Protocol> {
     },
     /// An armed timer is due.
     Expired(P::Timer),
-    /// Execution waits for the decision of this instance.
+    /// Execution is blocked on the decision of this instance.
     Wanted(Instance),
-    /// Find a frontier at which a read with this footprint is linearizable, and answer with [`Context::read_at`]. One id stands for all
-    /// reads that wait.
+    /// Find a frontier at which a read with this footprint is linearizable, and respond with [`Context::read_at`]. One id covers all
+    /// waiting reads.
     Read {
-        /// The id to answer with.
+        /// The id to use in the response.
         id: ReadId,
         /// The keys that the reads touch.
         footprint: crate::Footprint,
@@ -166,34 +172,34 @@ pub enum Input<P: Protocol> {
     Floor(Frontier),
     /// The connection to a peer changed: a hint, never a proof.
     Peer(ReplicaId, Health),
-    /// The node is about to stop: hand over what only this replica can do, such as leading.
+    /// The node is about to stop: transfer any exclusive role, such as leadership.
     Leave,
 }
 
 /// A hint about the connection to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Health {
-    /// The connection works.
+    /// The connection is established.
     Up,
-    /// The connection was reset or refused: the process is probably gone.
+    /// The connection was reset or refused: the process has probably stopped.
     Down,
 }
 
-/// Why a protocol does not take up a proposal or a read.
+/// The reason why a protocol rejects a proposal or a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Refusal {
-    /// Another replica can take it; the protocol names it if it knows which.
+    /// Another replica can handle it; the protocol names that replica if it is known.
     Redirect(Option<ReplicaId>),
-    /// The protocol gave it up and decides it only if it is submitted again.
+    /// The protocol abandoned it, and will decide it only if it is submitted again.
     Lost,
     /// Too many proposals are undecided.
     Busy,
 }
 
-/// What a protocol asks its replica to do.
+/// An action that a protocol requests from its replica.
 #[derive(Debug, Clone)]
 pub enum Effect<P: Protocol> {
-    /// Persist this record. Records become durable in the order in which the protocol asked.
+    /// Persist this record. Records become durable in the order in which they were requested.
     Persist(P::Record),
     /// Send to each of `to`, which may include this replica, once every record up to `after` is durable.
     Send {
@@ -204,19 +210,19 @@ pub enum Effect<P: Protocol> {
         /// The last record that must be durable first.
         after: Ticket,
     },
-    /// Send to a quorum that the volume (`concur-network`) chooses, this replica included. Attempt 0 may go to one quorum only; later
-    /// attempts go to every voter.
+    /// Send to a quorum that includes this replica. `Volume` (in `concur-network`) selects the receivers: attempt 0 may go to a single
+    /// quorum, and later attempts go to every voter.
     Solicit {
         /// The phase that the quorum is for.
         phase: Phase,
-        /// How many attempts came before.
+        /// The number of earlier attempts.
         attempt: u32,
         /// The message.
         message: P::Message,
         /// The last record that must be durable first.
         after: Ticket,
     },
-    /// Deliver `Expired(timer)` at `due`. Arming a timer again replaces its time.
+    /// Deliver `Expired(timer)` at `due`. Re-arming a timer replaces its deadline.
     Arm {
         /// The timer.
         timer: P::Timer,
@@ -244,14 +250,14 @@ pub enum Effect<P: Protocol> {
         /// The frontier to apply first.
         frontier: Frontier,
     },
-    /// The protocol does not take up a proposal.
+    /// The protocol rejects a proposal.
     Refuse {
         /// The batch or reconfiguration entry.
         id: BatchId,
         /// The reason.
         reason: Refusal,
     },
-    /// The protocol does not take up a round of reads.
+    /// The protocol rejects a round of reads.
     RefuseRead {
         /// The id of the [`Input::Read`].
         id: ReadId,
@@ -263,10 +269,10 @@ pub enum Effect<P: Protocol> {
     Fetch {
         /// The peer to fetch from.
         from: ReplicaId,
-        /// The least that its snapshot covers.
+        /// The frontier that the snapshot must cover.
         frontier: Frontier,
     },
-    /// The protocol passed one of [`Traits::transitions`].
+    /// The protocol made one of [`Traits::transitions`].
     Note {
         /// The transition.
         name: &'static str,
@@ -275,7 +281,7 @@ pub enum Effect<P: Protocol> {
     },
 }
 
-/// One member's view of its group, the same for every protocol.
+/// One member's protocol-independent view of its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The group.
@@ -286,16 +292,16 @@ pub struct Config {
     pub me: ReplicaId,
     /// The voters and which sets of them form a quorum.
     pub quorums: QuorumSystem,
-    /// How often an idle leader or coordinator sends a heartbeat.
+    /// The heartbeat interval of an idle leader or coordinator.
     pub heartbeat: Duration,
     /// The election timeout: how long a leader may be silent before another replica takes over. Each protocol draws its timeouts from one
     /// to two times this value.
     pub election: Duration,
-    /// How many undecided proposals one proposer may have.
+    /// The maximum number of undecided proposals per proposer.
     pub window_max: usize,
-    /// How many bytes of values one message may carry.
+    /// The maximum total size of the values in one message.
     pub message_bytes_max: usize,
-    /// How many bytes of decided values to keep for lagging replicas, beyond what must be kept.
+    /// The maximum size of decided values retained for lagging replicas, beyond the required minimum.
     pub retained_bytes_max: usize,
 }
 
@@ -310,18 +316,18 @@ impl Config {
         self.quorums.voters.without(self.me)
     }
 
-    /// This replica's place among the voters, in order, if it votes.
+    /// This replica's index among the sorted voters, if it is a voter.
     pub fn index(&self) -> Option<usize> {
         self.quorums.voters.iter().position(|id| id == self.me)
     }
 }
 
-/// What a protocol sees and asks with during one step.
+/// A protocol's environment during one step: the time, randomness, configuration and effect buffer.
 #[derive(Debug)]
 pub struct Context<P: Protocol> {
     /// The time, sampled after the input was taken from its queue.
     pub now: Time,
-    /// This replica's own random numbers.
+    /// This replica's random number generator.
     pub rng: Rng,
     /// The group's configuration.
     pub config: Arc<Config>,
@@ -330,12 +336,12 @@ pub struct Context<P: Protocol> {
 }
 
 impl<P: Protocol> Context<P> {
-    /// A context for one replica's run, which has persisted nothing yet.
+    /// Creates a context for a replica that has persisted nothing since it started.
     pub fn new(now: Time, rng: Rng, config: Arc<Config>) -> Self {
         Self { now, rng, config, effects: Vec::new(), persisted: Ticket(0) }
     }
 
-    /// Persists a record and returns the ticket that names it.
+    /// Persists a record and returns its ticket.
     pub fn persist(&mut self, record: P::Record) -> Ticket {
         self.effects.push(Effect::Persist(record));
         self.persisted.0 += 1;
@@ -352,20 +358,21 @@ impl<P: Protocol> Context<P> {
         self.send_after(self.persisted, to, message);
     }
 
-    /// Sends once `ticket` is durable, while later records may not be. It is allowed only for messages that a restart without those later
-    /// records cannot contradict; each call site says why that holds.
+    /// Sends once `ticket` is durable, even if later records are not. This is allowed only for messages that a restart without those later
+    /// records cannot contradict; each call site must explain why that holds.
     pub fn send_after(&mut self, ticket: Ticket, to: ReplicaSet, message: P::Message) {
         if !to.is_empty() {
             self.effects.push(Effect::Send { to, message, after: ticket });
         }
     }
 
-    /// Sends to a quorum for `phase` that the volume chooses, this replica included, once everything persisted so far is durable.
+    /// Sends to a quorum for `phase`, including this replica, once everything persisted so far is durable. The group's `Volume` setting
+    /// selects the receivers.
     pub fn solicit(&mut self, phase: Phase, attempt: u32, message: P::Message) {
         self.effects.push(Effect::Solicit { phase, attempt, message, after: self.persisted });
     }
 
-    /// Delivers `timer` after a duration. Arming a timer again replaces its time.
+    /// Delivers `timer` after a duration. Re-arming a timer replaces its deadline.
     pub fn arm(&mut self, timer: P::Timer, after: Duration) {
         let due = self.now + after;
         self.effects.push(Effect::Arm { timer, due });
@@ -376,7 +383,7 @@ impl<P: Protocol> Context<P> {
         self.effects.push(Effect::Disarm { timer });
     }
 
-    /// Hands a decision to execution. Deciding the same value again has no effect.
+    /// Passes a decision to execution. Deciding the same value again has no effect.
     pub fn decide(&mut self, run: impl Into<Run>, value: Value, order: P::Order) {
         let run = run.into();
         assert!(run.count == 1 || value.is_noop(), "only no-ops may be decided several at a time");
@@ -388,18 +395,17 @@ impl<P: Protocol> Context<P> {
         self.effects.push(Effect::ReadAt { id, frontier });
     }
 
-    /// Gives up a proposal, or does not take it up at all.
+    /// Rejects or abandons a proposal.
     pub fn refuse(&mut self, id: BatchId, reason: Refusal) {
         self.effects.push(Effect::Refuse { id, reason });
     }
 
-    /// Gives up a round of reads, or does not take it up at all.
+    /// Rejects or abandons a round of reads.
     pub fn refuse_read(&mut self, id: ReadId, reason: Refusal) {
         self.effects.push(Effect::RefuseRead { id, reason });
     }
 
-    /// Asks for a snapshot from `from`, because `from` no longer keeps decisions that this replica lacks. The snapshot covers at least
-    /// `frontier`.
+    /// Requests a snapshot from `from`, which no longer retains decisions that this replica lacks. The snapshot covers at least `frontier`.
     pub fn fetch(&mut self, from: ReplicaId, frontier: Frontier) {
         self.effects.push(Effect::Fetch { from, frontier });
     }
@@ -410,12 +416,12 @@ impl<P: Protocol> Context<P> {
         self.effects.push(Effect::Note { name, instance });
     }
 
-    /// The effects since the last call.
+    /// Takes the effects produced since the last call.
     pub fn take_effects(&mut self) -> Vec<Effect<P>> {
         std::mem::take(&mut self.effects)
     }
 
-    /// The effects since the last call, swapped with a buffer whose memory is used again.
+    /// Like [`take_effects`](Self::take_effects), but swaps them into a buffer whose allocation is reused.
     pub fn swap_effects(&mut self, into: &mut Vec<Effect<P>>) {
         into.clear();
         std::mem::swap(&mut self.effects, into);
@@ -444,7 +450,7 @@ pub enum Ordering {
     Partial,
 }
 
-/// Who must have applied a decision before the protocol may drop it.
+/// The replicas that must have applied a decision before the protocol may truncate it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Floor {
     /// This replica, durably; a replica that lags further installs a snapshot. In a partial order the decision must be applied by every
@@ -454,7 +460,7 @@ pub enum Floor {
     AllVoters,
 }
 
-/// What a protocol is and guarantees, as the registry prints it.
+/// A protocol's description and guarantees, as shown in the registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Traits {
     /// The name that selects it, in lower case.
@@ -467,18 +473,18 @@ pub struct Traits {
     pub family: Family,
     /// How it orders decisions.
     pub order: Ordering,
-    /// Who must have applied a decision before the protocol may drop it.
+    /// The replicas that must have applied a decision before the protocol may truncate it.
     pub floor: Floor,
     /// Whether one leader proposes at a time.
     pub has_leader: bool,
-    /// Whether the ballot that it shows is promised for all instances at once: durable, and never falling. Otherwise each instance has a
-    /// ballot of its own, and the protocol shows the highest of the open ones.
+    /// Whether the reported ballot is promised for all instances at once, and is therefore durable and monotonic. Otherwise each instance
+    /// has its own ballot, and the protocol reports the highest among the undecided instances.
     pub one_ballot: bool,
-    /// What a write waits for in an idle system, as a closed form of the round trips.
+    /// The latency of a write in an idle system, as a closed form of the round-trip times.
     pub delay: Delay,
-    /// Message delays until a client beside a replica has its answer.
+    /// The message delays until a client colocated with a replica receives its reply.
     pub delays: &'static str,
-    /// Its quorums, in words.
+    /// A description of its quorums.
     pub quorums: &'static str,
     /// How it serves linearizable reads.
     pub reads: &'static str,
@@ -499,25 +505,25 @@ pub struct Inspection {
     pub ballot: u64,
     /// The leader, if the protocol has one and the replica knows it.
     pub leader: Option<ReplicaId>,
-    /// How many instances are known but undecided.
+    /// The number of known but undecided instances.
     pub undecided: u64,
-    /// How many instances are kept in memory.
+    /// The number of instances retained in memory.
     pub retained: u64,
-    /// About how many bytes they take.
+    /// Their approximate size.
     pub retained_bytes: u64,
-    /// Further details for people, as names and values.
+    /// Further human-readable details, as names and values.
     pub details: Vec<(&'static str, String)>,
 }
 
-/// The records or the snapshot contradict themselves: this replica must not vote with them.
+/// The records or the snapshot are inconsistent: this replica must not vote with them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Corrupt {
-    /// What is wrong.
+    /// A description of the inconsistency.
     pub what: String,
 }
 
 impl Corrupt {
-    /// An error with this description.
+    /// Creates an error with this description.
     pub fn new(what: impl Into<String>) -> Self {
         Self { what: what.into() }
     }

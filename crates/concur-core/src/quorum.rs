@@ -1,7 +1,7 @@
-//! Quorums are questions, not counts.
+//! Quorum systems: majorities, weighted votes and flexible quorums.
 //!
-//! A protocol asks whether a set of replicas is enough for a phase and never compares sizes itself. So the same protocol works with
-//! majorities, weights and flexible quorums. [`QuorumSystem::disjoint`] searches for two quorums that should share a voter and do not.
+//! A protocol tests whether a set of replicas is a quorum for a phase, and never compares sizes itself. The same protocol therefore works
+//! with every quorum system. [`QuorumSystem::disjoint`] finds two quorums that violate a required intersection.
 
 use crate::{ReplicaId, ReplicaSet};
 
@@ -19,7 +19,7 @@ pub enum Phase {
 /// The voters, and which sets of them form a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct QuorumSystem {
-    /// Who votes.
+    /// The voters.
     pub voters: ReplicaSet,
     /// Which sets of them form a quorum.
     pub rule: QuorumRule,
@@ -52,20 +52,20 @@ impl QuorumSystem {
         Self { voters, rule: QuorumRule::Majority }
     }
 
-    /// Whether `set` is enough for `phase`. Only voters count.
+    /// Whether `set` is a quorum for `phase`. Only voters count.
     pub fn is_quorum(&self, phase: Phase, set: ReplicaSet) -> bool {
         let set = set.intersection(self.voters);
         match &self.rule {
-            QuorumRule::Weighted { weights } => 2 * weigh(weights, set) > weigh(weights, self.voters),
+            QuorumRule::Weighted { weights } => 2 * total_weight(weights, set) > total_weight(weights, self.voters),
             _ => !set.is_empty() && set.len() >= self.size(phase),
         }
     }
 
-    /// Whether a fast round may have chosen a value for which `voted` voted, when `responders` answered: whether everyone who did not
-    /// answer could complete a fast quorum (Lamport 2006 §2.2, O4).
+    /// Whether a fast round may have chosen a value, given that `responders` responded and `voted` of them voted for it. It may if the
+    /// non-responders could complete a fast quorum (Lamport 2006 §2.2, O4).
     ///
-    /// For example, a fast quorum is 4 of 5. If replicas 0, 1 and 2 answer and only 0 and 1 voted for `v`, then 3 and 4 may have voted for
-    /// it too: `v` may be chosen. If only 0 voted for `v`, at most 3 can have: it is not.
+    /// For example, a fast quorum is 4 of 5. If replicas 0, 1 and 2 respond and only 0 and 1 voted for `v`, then 3 and 4 may also have
+    /// voted for it: `v` may be chosen. If only 0 voted for `v`, it has at most 3 votes and is not chosen.
     pub fn may_be_chosen(&self, responders: ReplicaSet, voted: ReplicaSet) -> bool {
         self.is_quorum(Phase::Fast, self.voters.minus(responders).union(voted))
     }
@@ -79,11 +79,11 @@ impl QuorumSystem {
             (QuorumRule::Counts { prepare, .. }, Phase::Prepare) => *prepare,
             (QuorumRule::Counts { accept, .. }, Phase::Accept) => *accept,
             (QuorumRule::Counts { fast, .. }, Phase::Fast) => *fast,
-            (QuorumRule::Weighted { weights }, _) => smallest_weighted(weights, self.voters),
+            (QuorumRule::Weighted { weights }, _) => smallest_weighted_quorum_size(weights, self.voters),
         }
     }
 
-    /// How many replicas may fail, whichever they are, while every phase except a fast round can still find a quorum.
+    /// The number of arbitrary replica failures after which the prepare and accept phases still have a quorum.
     pub fn tolerates(&self) -> usize {
         let lightest_first = |set: ReplicaSet| {
             let mut ids: Vec<ReplicaId> = set.iter().collect();
@@ -93,18 +93,18 @@ impl QuorumSystem {
             ids
         };
         let ids = lightest_first(self.voters);
-        let enough = |lost: usize| {
+        let has_quorum_without = |lost: usize| {
             let left: ReplicaSet = ids[..ids.len() - lost].iter().copied().collect();
             self.is_quorum(Phase::Prepare, left) && self.is_quorum(Phase::Accept, left)
         };
-        (0..ids.len()).take_while(|&lost| enough(lost)).last().unwrap_or(0)
+        (0..ids.len()).take_while(|&lost| has_quorum_without(lost)).last().unwrap_or(0)
     }
 
-    /// Two quorums, one of each phase, that share no voter, if there are any. Every protocol needs prepare to meet accept; only some need
-    /// accept to meet accept, or prepare to meet prepare.
+    /// Finds two disjoint quorums, one of each phase, if any exist. Every protocol needs prepare quorums to intersect accept quorums; only
+    /// some need two accept quorums, or two prepare quorums, to intersect.
     pub fn disjoint(&self, a: Phase, b: Phase) -> Option<(ReplicaSet, ReplicaSet)> {
         match &self.rule {
-            QuorumRule::Weighted { .. } => None, // Two sets of more than half of a sum share a member.
+            QuorumRule::Weighted { .. } => None, // Two weighted majorities always intersect.
             _ => {
                 let (first, second) = (self.size(a), self.size(b));
                 if first.saturating_add(second) > self.voters.len() {
@@ -118,16 +118,16 @@ impl QuorumSystem {
     }
 }
 
-fn weigh(weights: &[u64], set: ReplicaSet) -> u64 {
+fn total_weight(weights: &[u64], set: ReplicaSet) -> u64 {
     set.iter().map(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0)).sum()
 }
 
-fn smallest_weighted(weights: &[u64], voters: ReplicaSet) -> usize {
-    let mut each: Vec<u64> = voters.iter().map(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0)).collect();
-    each.sort_unstable_by(|a, b| b.cmp(a));
-    let total: u64 = each.iter().sum();
+fn smallest_weighted_quorum_size(weights: &[u64], voters: ReplicaSet) -> usize {
+    let mut descending: Vec<u64> = voters.iter().map(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0)).collect();
+    descending.sort_unstable_by(|a, b| b.cmp(a));
+    let total: u64 = descending.iter().sum();
     let mut sum = 0;
-    let needed = each.iter().position(|weight| {
+    let needed = descending.iter().position(|weight| {
         sum += weight;
         2 * sum > total
     });

@@ -1,9 +1,9 @@
-//! Time and randomness, as arguments.
+//! Monotonic time and seeded randomness, which the deterministic crates take as arguments.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A moment of a monotonic clock, in nanoseconds since an arbitrary origin. The driver supplies it; the deterministic crates never read a
+/// An instant of a monotonic clock, in nanoseconds since an arbitrary origin. The driver supplies it; the deterministic crates never read a
 /// clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(pub u64);
@@ -34,13 +34,13 @@ impl Sub<Duration> for Time {
     }
 }
 
-/// A small seeded random number generator (SplitMix64, Steele, Lea and Flood 2014). A seed must mean the same run for ever, so the
-/// algorithm stands here and not in a library that may change it.
+/// A small seeded random number generator (SplitMix64, Steele, Lea and Flood 2014). A seed must always reproduce the same run, so the
+/// algorithm is implemented here rather than in a library that may change it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// A generator; equal seeds give equal sequences on every machine.
+    /// Creates a generator. Equal seeds give equal sequences on every machine.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -69,7 +69,7 @@ impl Rng {
         self.below(1_000_000) < u64::from(per_million)
     }
 
-    /// A separate generator, for a part that must not disturb this one's sequence.
+    /// Derives an independent generator, for a component that must not disturb this sequence.
     pub fn fork(&mut self) -> Self {
         Self(self.next_u64())
     }

@@ -1,4 +1,4 @@
-//! One representation of a run, which scripts, the simulator, server logs and diagrams all print.
+//! Trace events: the common format of scenarios, the simulator, server logs and diagrams.
 
 use crate::{Instance, ReplicaId, Time};
 use std::fmt;
@@ -6,18 +6,18 @@ use std::fmt;
 /// An event at one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceEvent {
-    /// When it happened.
+    /// The time of the event.
     pub at: Time,
     /// The replica.
     pub replica: ReplicaId,
     /// The event.
-    pub what: Happening,
+    pub what: TraceEventKind,
 }
 
-/// The events that a trace records.
+/// The kinds of event that a trace records.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Happening {
-    /// The protocol passed one of the transitions that its traits list.
+pub enum TraceEventKind {
+    /// The protocol made one of the transitions that its traits list.
     Transition {
         /// The transition.
         name: &'static str,
@@ -28,17 +28,17 @@ pub enum Happening {
     Sent {
         /// The receiver.
         to: ReplicaId,
-        /// The message, for people.
+        /// The message, formatted for display.
         message: String,
     },
     /// The replica received a message.
     Received {
         /// The sender.
         from: ReplicaId,
-        /// The message, for people.
+        /// The message, formatted for display.
         message: String,
     },
-    /// The replica dropped something.
+    /// The replica dropped a message or record.
     Dropped {
         /// The reason.
         why: &'static str,
@@ -47,7 +47,7 @@ pub enum Happening {
     Decided {
         /// The instance.
         instance: Instance,
-        /// The value, for people.
+        /// The value, formatted for display.
         value: String,
     },
     /// The replica applied an instance.
@@ -55,9 +55,9 @@ pub enum Happening {
         /// The instance.
         instance: Instance,
     },
-    /// The replica's process or its surroundings changed: a crash, a restart, a partition.
+    /// An external event, such as a crash, a restart or a partition.
     World {
-        /// The description, for people.
+        /// A human-readable description.
         text: String,
     },
 }
@@ -68,14 +68,14 @@ impl fmt::Display for TraceEvent {
         let us = self.at.0 / 1_000 % 1_000;
         write!(f, "{ms:>7}.{us:03} ms  {:<4}", self.replica.to_string())?;
         match &self.what {
-            Happening::Transition { name, instance: Some(i) } => write!(f, "· {name} at {i}"),
-            Happening::Transition { name, instance: None } => write!(f, "· {name}"),
-            Happening::Sent { to, message } => write!(f, "→ {to}  {message}"),
-            Happening::Received { from, message } => write!(f, "← {from}  {message}"),
-            Happening::Dropped { why } => write!(f, "✗ dropped: {why}"),
-            Happening::Decided { instance, value } => write!(f, "✓ decided {instance} = {value}"),
-            Happening::Executed { instance } => write!(f, "= executed {instance}"),
-            Happening::World { text } => write!(f, "! {text}"),
+            TraceEventKind::Transition { name, instance: Some(i) } => write!(f, "· {name} at {i}"),
+            TraceEventKind::Transition { name, instance: None } => write!(f, "· {name}"),
+            TraceEventKind::Sent { to, message } => write!(f, "→ {to}  {message}"),
+            TraceEventKind::Received { from, message } => write!(f, "← {from}  {message}"),
+            TraceEventKind::Dropped { why } => write!(f, "✗ dropped: {why}"),
+            TraceEventKind::Decided { instance, value } => write!(f, "✓ decided {instance} = {value}"),
+            TraceEventKind::Executed { instance } => write!(f, "= executed {instance}"),
+            TraceEventKind::World { text } => write!(f, "! {text}"),
         }
     }
 }

@@ -1,28 +1,28 @@
-//! What a group decides: batches of commands, reconfiguration entries and no-ops.
+//! The values that a group decides: batches of commands, reconfiguration entries and no-ops.
 
 use crate::{BatchId, Footprint, wire_enum, wire_struct};
 use bytes::Bytes;
 
-/// What one instance decides.
+/// The value decided in one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Value {
-    /// A no-op: fills a gap, or an instance whose owner gave up its value.
+    /// A no-op, which fills a gap or an instance whose owner abandoned its value.
     Noop,
     /// A batch of commands.
     Batch(Batch),
     /// A reconfiguration entry, which ends the epoch.
-    Seal(Seal),
+    Seal(ReconfigEntry),
 }
 
 /// Commands that are decided together.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Batch {
-    /// Its permanent name.
+    /// The batch's unique id.
     pub id: BatchId,
-    /// The proposer's wall clock, in milliseconds since 1970. In a total order the time that commands see never falls: a lower value is
-    /// raised to the last one.
+    /// The proposer's wall clock, in milliseconds since 1970. In a total order the time that commands see never decreases: a lower value is
+    /// raised to the previous one.
     pub logged_ms: u64,
-    /// The read and write sets of all its commands together.
+    /// The union of its commands' read and write sets.
     pub footprint: Footprint,
     /// The commands, in the replica's encoding.
     pub commands: Bytes,
@@ -30,20 +30,20 @@ pub struct Batch {
 
 /// A reconfiguration entry: the decision that ends an epoch. It conflicts with every command.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Seal {
-    /// Its permanent name.
+pub struct ReconfigEntry {
+    /// The entry's unique id.
     pub id: BatchId,
     /// The next configuration, as `concur-peers` encodes it.
     pub body: Bytes,
 }
 
 impl Value {
-    /// Its name; a no-op has none.
+    /// The value's id; a no-op has none.
     pub fn id(&self) -> Option<BatchId> {
         match self {
             Self::Noop => None,
             Self::Batch(batch) => Some(batch.id),
-            Self::Seal(seal) => Some(seal.id),
+            Self::Seal(reconfig) => Some(reconfig.id),
         }
     }
 
@@ -58,7 +58,7 @@ impl Value {
     }
 
     /// Whether it is a reconfiguration entry.
-    pub fn is_seal(&self) -> bool {
+    pub fn is_reconfig(&self) -> bool {
         matches!(self, Self::Seal(_))
     }
 
@@ -72,16 +72,16 @@ impl Value {
         !self.is_noop() && !other.is_noop() && self.footprint().interferes(other.footprint())
     }
 
-    /// About how many bytes it takes in memory and on the wire.
+    /// The approximate size in memory and on the wire.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Noop => 1,
             Self::Batch(batch) => 48 + batch.footprint.size_bytes() + batch.commands.len(),
-            Self::Seal(seal) => 32 + seal.body.len(),
+            Self::Seal(reconfig) => 32 + reconfig.body.len(),
         }
     }
 }
 
 wire_struct!(Batch { id, logged_ms, footprint, commands });
-wire_struct!(Seal { id, body });
-wire_enum!(Value { 0 => Noop, 1 => Batch(batch), 2 => Seal(seal) });
+wire_struct!(ReconfigEntry { id, body });
+wire_enum!(Value { 0 => Noop, 1 => Batch(batch), 2 => Seal(reconfig) });

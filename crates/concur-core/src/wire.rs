@@ -15,7 +15,7 @@ use std::fmt;
 /// The bytes are not an encoding of the requested type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Malformed {
-    /// What the decoder was reading.
+    /// The item that failed to decode.
     pub what: &'static str,
 }
 
@@ -32,14 +32,22 @@ pub trait Wire: Sized {
     /// Appends the encoding.
     fn put(&self, out: &mut Vec<u8>);
     /// Decodes one value from the front of `r`.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if the input is truncated or invalid.
     fn get(r: &mut Reader) -> Result<Self, Malformed>;
 
-    /// The encoding, in a buffer of its own.
+    /// Encodes the value into a new buffer.
     fn to_bytes(&self) -> Bytes {
-        encoded(|out| self.put(out))
+        encode_to_bytes(|out| self.put(out))
     }
 
     /// Decodes a value that must fill `bytes` exactly.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if the input is truncated or invalid, or has trailing bytes.
     fn from_bytes(bytes: &Bytes) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes.clone());
         let value = Self::get(&mut r)?;
@@ -52,26 +60,26 @@ pub trait Wire: Sized {
 #[derive(Debug, Clone)]
 pub struct Reader {
     bytes: Bytes,
-    at: usize,
+    offset: usize,
 }
 
 impl Reader {
-    /// A reader at the start of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: Bytes) -> Self {
-        Self { bytes, at: 0 }
+        Self { bytes, offset: 0 }
     }
 
-    /// How many bytes are left.
-    pub fn left(&self) -> usize {
-        self.bytes.len() - self.at
+    /// The number of unread bytes.
+    pub fn remaining(&self) -> usize {
+        self.bytes.len() - self.offset
     }
 
-    /// Whether no byte is left.
+    /// Whether all bytes have been read.
     pub fn is_empty(&self) -> bool {
-        self.left() == 0
+        self.remaining() == 0
     }
 
-    /// Checks that no byte is left.
+    /// Checks that all bytes have been read.
     pub fn finish(&self) -> Result<(), Malformed> {
         if self.is_empty() { Ok(()) } else { Err(Malformed { what: "trailing bytes" }) }
     }
@@ -79,30 +87,30 @@ impl Reader {
     /// The next `n` bytes, as a slice without a copy.
     #[inline]
     pub fn slice(&mut self, n: usize) -> Result<Bytes, Malformed> {
-        if n > self.left() {
+        if n > self.remaining() {
             return Err(Malformed { what: "length" });
         }
-        let out = self.bytes.slice(self.at..self.at + n);
-        self.at += n;
+        let out = self.bytes.slice(self.offset..self.offset + n);
+        self.offset += n;
         Ok(out)
     }
 
     /// The next byte.
     #[inline]
     pub fn byte(&mut self) -> Result<u8, Malformed> {
-        let b = *self.bytes.get(self.at).ok_or(Malformed { what: "byte" })?;
-        self.at += 1;
+        let b = *self.bytes.get(self.offset).ok_or(Malformed { what: "byte" })?;
+        self.offset += 1;
         Ok(b)
     }
 
     /// The next `N` bytes, copied.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        if N > self.left() {
+        if N > self.remaining() {
             return Err(Malformed { what: "integer" });
         }
         let mut out = [0; N];
-        out.copy_from_slice(&self.bytes[self.at..self.at + N]);
-        self.at += N;
+        out.copy_from_slice(&self.bytes[self.offset..self.offset + N]);
+        self.offset += N;
         Ok(out)
     }
 
@@ -123,11 +131,11 @@ impl Reader {
         Err(Malformed { what: "varint" })
     }
 
-    /// The number of elements that follow, each of which takes at least `least` bytes.
+    /// Reads an element count, and checks that the remaining input can hold that many elements of at least `element_bytes_min` bytes.
     #[inline]
-    pub fn count(&mut self, least: usize) -> Result<usize, Malformed> {
+    pub fn count(&mut self, element_bytes_min: usize) -> Result<usize, Malformed> {
         let n = usize::try_from(self.varint()?).map_err(|_| Malformed { what: "count" })?;
-        if n.saturating_mul(least.max(1)) > self.left() {
+        if n.saturating_mul(element_bytes_min.max(1)) > self.remaining() {
             return Err(Malformed { what: "count" });
         }
         Ok(n)
@@ -135,32 +143,32 @@ impl Reader {
 }
 
 thread_local! {
-    /// A buffer for encoding; it is empty between two encodings.
-    static SPACE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    /// A reusable encoding buffer; empty between two encodings.
+    static SCRATCH_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// The largest buffer that is kept.
-const SPACE_BYTES_KEPT: usize = 256 << 10;
+/// The largest scratch buffer that is retained.
+const SCRATCH_BYTES_MAX: usize = 256 << 10;
 
-/// What `put` appends, as [`Bytes`] in one allocation of the exact size. Growing a vector and turning it into [`Bytes`] would allocate at
-/// least twice and keep the unused capacity.
-pub fn encoded(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
-    let mut out = SPACE.take();
+/// Returns the bytes that `put` appends, in one allocation of the exact size. Growing a vector and converting it into [`Bytes`] would
+/// allocate at least twice and keep the unused capacity.
+pub fn encode_to_bytes(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = SCRATCH_BUFFER.take();
     put(&mut out);
-    if out.capacity() > SPACE_BYTES_KEPT {
+    if out.capacity() > SCRATCH_BYTES_MAX {
         return Bytes::from(out);
     }
     let bytes = Bytes::copy_from_slice(&out);
     out.clear();
-    SPACE.set(out);
+    SCRATCH_BUFFER.set(out);
     bytes
 }
 
-/// The same for an encoding of about so many bytes, and no more. A large one is written in place.
-pub fn encoded_within(bytes: usize, put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+/// Like [`encode_to_bytes`], for an encoding whose size is close to, and at most, `bytes`. A large encoding is written in place.
+pub fn encode_with_capacity(bytes: usize, put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     const IN_PLACE_BYTES_MIN: usize = 2 << 10;
     if bytes < IN_PLACE_BYTES_MIN {
-        return encoded(put);
+        return encode_to_bytes(put);
     }
     let mut out = Vec::with_capacity(bytes);
     put(&mut out);
@@ -182,8 +190,8 @@ pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
 pub fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let number;
     (number, *rest) = match **rest {
-        [a @ ..0x80, ref later @ ..] => (a.into(), later),
-        [a, b @ ..0x80, ref later @ ..] => (u64::from(a & 0x7f) | u64::from(b) << 7, later),
+        [a @ ..0x80, ref tail @ ..] => (a.into(), tail),
+        [a, b @ ..0x80, ref tail @ ..] => (u64::from(a & 0x7f) | u64::from(b) << 7, tail),
         _ => return take_long_varint(rest),
     };
     Some(number)
@@ -202,9 +210,9 @@ fn take_long_varint(rest: &mut &[u8]) -> Option<u64> {
     }
 }
 
-/// The length of the prefix that two keys have in common.
+/// The length of the common prefix of two keys.
 #[inline]
-pub fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
+pub fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     let whole = 8 * a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
     whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
@@ -315,7 +323,7 @@ impl<T: Wire> Wire for Vec<T> {
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        // An element may take no bytes at all (`()`), so memory grows with the elements that are actually read.
+        // An element may have an empty encoding (`()`), so allocate only as elements are actually decoded.
         let n = r.count(1)?;
         let mut out = Vec::with_capacity(n.min(1024));
         for _ in 0..n {
@@ -456,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn wire_refuses_truncations_and_checks_lengths_first() {
+    fn wire_rejects_truncated_input_and_oversized_lengths() {
         let whole = Sample::Pair { a: 77, b: Bytes::from_static(b"payload") }.to_bytes();
         for n in 0..whole.len() {
             assert!(Sample::from_bytes(&whole.slice(..n)).is_err(), "{n}");

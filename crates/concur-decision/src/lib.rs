@@ -1,12 +1,12 @@
-//! Consensus protocols: one folder for each, and the registry that lists them.
+//! Consensus protocols, one module each, and the registry that lists them.
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! Internal: only the items re-exported by the public crates, such as `concur`, are stable.
 //!
-//! A protocol implements [`concur_core::Protocol`] in its own folder, and one line in the `registry!` list below adds it. Everything else
-//! (configuration keys, the command line, the simulator, the benchmarks, the tables in the docs) iterates [`registry`] or calls [`find`].
-//! The same line generates the constants of [`DecisionMaking`] and the enums of the families, such as [`Leadership`].
+//! To add a protocol, implement [`concur_core::Protocol`] in a new module and add one line to the `registry!` list below. Everything else
+//! (configuration keys, the command line, the simulator, the benchmarks, the tables in the docs) iterates over [`registry`] or calls
+//! [`find`]. The same line generates the constants of [`DecisionMaking`] and the family enums, such as [`Leadership`].
 //!
-//! This crate runs nothing: a replica drives the protocols.
+//! This crate performs no I/O: a replica drives the protocols.
 
 mod registry;
 

@@ -1,4 +1,4 @@
-//! Turns the list of protocols into enums, names and registry entries.
+//! The protocol registry: a macro that generates enums, constants and registry entries from the list of protocols.
 
 use concur_core::Strategy;
 use std::fmt;
@@ -35,7 +35,7 @@ macro_rules! registry {
             }
 
             impl $family {
-                /// The registry's entry.
+                /// The protocol's registry entry.
                 pub const fn strategy(self) -> concur_core::Strategy {
                     match self {
                         $(Self::$variant => concur_core::Strategy::of::<$folder::$protocol>()),+
@@ -68,8 +68,8 @@ macro_rules! registry {
             registry().iter().copied().find(|strategy| strategy.traits.name == name)
         }
 
-        /// Passes the types of all protocols to a macro that needs types instead of registry entries: `each_protocol!(examine)` expands to
-        /// `examine! { raft::Raft, … }`, the types with their modules in this crate.
+        /// Passes the types of all protocols to a macro that needs types instead of registry entries: `each_protocol!(check)` expands to
+        /// `check! { raft::Raft, … }`, with paths relative to this crate.
         #[macro_export]
         macro_rules! each_protocol {
             ($to:ident) => {

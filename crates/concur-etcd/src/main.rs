@@ -1,4 +1,5 @@
-//! The program `etcd`: a node, started by whatever starts etcd. A package of its own, so that nobody gets a program of that name unasked.
+//! The `etcd` binary, a drop-in replacement for the etcd server. It is a separate package, so that a binary of that name is installed only
+//! on request.
 
 fn main() -> std::process::ExitCode {
     concur_cli::etcd()

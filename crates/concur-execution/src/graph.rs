@@ -1,36 +1,36 @@
-//! The order of a dependency graph: its strongly connected components, each after those that it depends on.
+//! Dependency graph ordering: strongly connected components in topological order.
 //!
-//! A decided instance carries one number per lane: it depends on every conflicting instance below that number. It can be ordered once
-//! everything below these numbers is decided, and the same holds for all that it depends on. Then the graph finds the strongly connected
-//! components that the instance reaches. Tarjan's algorithm yields each component after its dependencies; within a component the order is
-//! by lane and number, with reconfiguration entries last. Of two conflicting commands at least one depends on the other. So either one's
-//! component comes first, or they share a component. All replicas see the same edges, and so apply the two in the same order.
+//! A decided instance carries one bound per lane, and depends on every conflicting instance below that bound. It can be ordered once
+//! everything below its bounds is decided, and the same holds transitively for its dependencies. The graph then finds the strongly
+//! connected components reachable from the instance. Tarjan's algorithm yields each component after its dependencies; within a component
+//! the order is by lane and number, with reconfiguration entries last. Of two conflicting commands at least one depends on the other, so
+//! either one's component comes first or they share a component. All replicas see the same edges, and so apply the two in the same order.
 //!
 //! A no-op conflicts with nothing. It has no edges, and is applied as soon as it is decided.
 //!
-//! Most edges can be left out. To find the edges into a lane, the graph scans downwards from the instance's number for that lane. Suppose
-//! that it finds a conflicting instance whose footprint is the same, or `Everything`. Then every conflict further down also conflicts with
-//! that instance, and is reached through it. Likewise, the part of its own lane that a found instance lists need not be scanned again. The
-//! components and their order depend only on what is reached, so they stay the same.
+//! Most edges can be omitted. To find the edges into a lane, the graph scans downwards from the instance's bound for that lane. If it finds
+//! a conflicting instance whose footprint is the same, or `Everything`, then every conflict further down also conflicts with that instance
+//! and is reachable through it. Likewise, the part of its own lane that the found instance depends on need not be scanned again. The
+//! components and their order depend only on reachability, so they are unchanged.
 //!
-//! The graph works only when something happens. An instance that cannot be ordered waits for one number in one lane, and is examined again
-//! when everything below it is decided.
+//! The graph is event-driven. An instance that cannot be ordered waits on one bound in one lane, and is re-examined when everything below
+//! that bound is decided.
 //!
-//! An instance may also have to come after a position that some replica had applied before it was proposed, whether or not they conflict: its
-//! client has seen that position, and nobody shall see the one without the other. It waits until all of that is ordered. What was applied by
-//! then never depends on something proposed later, so nothing waits for itself.
+//! An instance may also have to follow a position that some replica had applied before the instance was proposed, whether or not they
+//! conflict: its client has observed that position, so no client may observe the instance without it. The instance waits until that whole
+//! position is ordered. Instances applied by then never depend on later proposals, so this cannot deadlock.
 //!
-//! **Components are atomic.** [`Graph::next`] returns the instances of a component one by one, and [`Graph::frontier`] counts each as it is
-//! returned. State may be saved or sent only between components ([`Graph::between_components`]), because the rest of a component may have
-//! another order by itself. Calling `next` until it returns `None` ends between components.
+//! **Components are atomic.** [`DependencyGraph::next`] returns the instances of a component one by one, and [`DependencyGraph::frontier`]
+//! includes each as it is returned. State may be saved or sent only between components ([`DependencyGraph::is_between_components`]),
+//! because the rest of a component may be ordered differently on its own. Calling `next` until it returns `None` ends between components.
 //!
-//! After a reconfiguration entry nothing more is returned, because the epoch is over. Not here: applying commands, and a limit on the size
-//! of components; whoever proposes has to keep them small.
+//! Nothing is returned after a reconfiguration entry, because it ends the epoch. Out of scope: applying commands, and limiting the size of
+//! components, which proposers must keep small.
 
 use concur_core::{Footprint, Frontier, Instance, LaneId, Value};
 use std::collections::{BTreeMap, VecDeque};
 
-/// How many undecided instances of one lane are asked for at once.
+/// The maximum number of undecided instances requested at once per lane.
 const WANTED_MAX: usize = 1 << 12;
 
 /// Orders decisions by their dependencies.
@@ -38,32 +38,32 @@ const WANTED_MAX: usize = 1 << 12;
 /// Assertions check that an instance is decided only one way, that it is ordered once, and that a component is complete before it is
 /// ordered.
 #[derive(Debug, Clone)]
-pub struct Graph {
+pub struct DependencyGraph {
     lanes: Vec<Lane>,
     /// The returned instances.
-    executed: Frontier,
+    applied: Frontier,
     /// The instances that were returned or are ready.
     ordered: Frontier,
-    /// The ordered instances that were not returned yet.
-    ready: VecDeque<Ready>,
-    /// The applied no-ops that [`Graph::take_noops`] has not returned yet.
+    /// The ordered instances that have not been returned yet.
+    ready: VecDeque<ReadyInstance>,
+    /// The applied no-ops that [`DependencyGraph::take_noops`] has not returned yet.
     noops: Vec<Instance>,
     /// The instances to examine.
-    examine: VecDeque<Instance>,
-    /// The instances that wait until another one is ordered.
-    behind: BTreeMap<Instance, Vec<Instance>>,
+    to_examine: VecDeque<Instance>,
+    /// For each unordered instance, the instances that are waiting for it to be ordered.
+    blocked_on: BTreeMap<Instance, Vec<Instance>>,
     /// The number of the current search, which marks the nodes that it visits.
-    search: u64,
-    /// Whether more instances of the last one's component follow.
-    inside: bool,
-    sealed: bool,
+    search_id: u64,
+    /// Whether the last returned instance's component has more instances.
+    inside_component: bool,
+    epoch_ended: bool,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Lane {
     /// The decided instances that are not ordered.
     nodes: BTreeMap<u64, Node>,
-    /// Everything below is decided.
+    /// Every instance below this number is decided.
     decided: u64,
     /// The instances that wait until everything below a number is decided.
     waiting: BTreeMap<u64, Vec<Instance>>,
@@ -73,21 +73,21 @@ struct Lane {
 struct Node {
     value: Value,
     deps: Vec<u64>,
-    /// What has to be ordered before it, beside its dependencies.
+    /// The position that must be ordered before this node, in addition to its dependencies.
     after: Option<Frontier>,
     /// Its dependencies, once all of them are decided.
     edges: Option<Vec<Instance>>,
-    /// What it, or something that it reaches, waits for.
-    blocked: Option<Need>,
-    /// The last search that visited it, its index in that search, and the lowest index that it reaches.
-    search: u64,
+    /// The condition that blocks this node or a node reachable from it.
+    blocked: Option<Blocker>,
+    /// The last search that visited this node, followed by its Tarjan index and lowlink in that search.
+    search_id: u64,
     index: usize,
-    low: usize,
+    lowlink: usize,
 }
 
-/// What an instance waits for.
+/// A condition that an instance is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
+enum Blocker {
     /// Everything below this number of the lane is decided.
     Decided(LaneId, u64),
     /// This instance is ordered.
@@ -95,53 +95,54 @@ enum Need {
 }
 
 #[derive(Debug, Clone)]
-struct Ready {
+struct ReadyInstance {
     instance: Instance,
     value: Value,
     /// Whether it is the last of its component.
     last: bool,
 }
 
-/// The state of one search.
+/// The state of one run of Tarjan's algorithm.
 #[derive(Default)]
-struct Found {
+struct TarjanSearch {
     /// The current path, with the next edge to follow from each node.
     path: Vec<(Instance, usize)>,
     /// Tarjan's stack: the visited nodes whose component is not complete.
-    open: Vec<Instance>,
+    stack: Vec<Instance>,
     visited: usize,
 }
 
-impl Graph {
-    /// Continues from the applied instances.
+impl DependencyGraph {
+    /// Creates a graph that continues from the applied instances in `frontier`.
     pub fn new(frontier: Frontier) -> Self {
         let mut graph = Self {
             lanes: Vec::new(),
-            executed: Frontier::start(frontier.epoch),
+            applied: Frontier::start(frontier.epoch),
             ordered: Frontier::start(frontier.epoch),
             ready: VecDeque::new(),
             noops: Vec::new(),
-            examine: VecDeque::new(),
-            behind: BTreeMap::new(),
-            search: 0,
-            inside: false,
-            sealed: false,
+            to_examine: VecDeque::new(),
+            blocked_on: BTreeMap::new(),
+            search_id: 0,
+            inside_component: false,
+            epoch_ended: false,
         };
         graph.install(frontier);
         graph
     }
 
-    /// An instance is decided: it comes after every conflicting instance below `deps[lane]` in each lane. Deciding it again has no effect;
-    /// deciding it differently panics.
-    pub fn decided(&mut self, instance: Instance, value: Value, deps: Vec<u64>) {
-        self.decided_after(instance, value, deps, None);
+    /// Adds a decided instance, which follows every conflicting instance below `deps[lane]` in each lane. Adding it again has no effect;
+    /// adding it with a different decision panics.
+    pub fn add_decision(&mut self, instance: Instance, value: Value, deps: Vec<u64>) {
+        self.add_decision_after(instance, value, deps, None);
     }
 
-    /// The same for an instance that has to come after a position, which some replica had applied before this instance was proposed.
-    pub fn decided_after(&mut self, instance: Instance, value: Value, deps: Vec<u64>, after: Option<Frontier>) {
-        // What was applied in an earlier epoch is applied here.
+    /// Like [`add_decision`](Self::add_decision), for an instance that must follow a position that some replica had applied before the
+    /// instance was proposed.
+    pub fn add_decision_after(&mut self, instance: Instance, value: Value, deps: Vec<u64>, after: Option<Frontier>) {
+        // A position in an earlier epoch is already applied.
         let after = after.filter(|after| after.epoch == self.ordered.epoch);
-        self.widen((usize::from(instance.lane.0) + 1).max(deps.len()).max(after.as_ref().map_or(0, |after| after.lanes.len())));
+        self.ensure_lanes((usize::from(instance.lane.0) + 1).max(deps.len()).max(after.as_ref().map_or(0, |after| after.lanes.len())));
         if self.ordered.contains(instance) {
             return;
         }
@@ -150,31 +151,31 @@ impl Graph {
             return;
         }
         if value.is_noop() {
-            self.executed.insert(instance);
+            self.applied.insert(instance);
             self.ordered(instance);
             self.noops.push(instance);
         } else {
-            let node = Node { value, deps, after, edges: None, blocked: None, search: 0, index: 0, low: 0 };
+            let node = Node { value, deps, after, edges: None, blocked: None, search_id: 0, index: 0, lowlink: 0 };
             self.lane_mut(instance.lane).nodes.insert(instance.number, node);
-            self.examine.push_back(instance);
+            self.to_examine.push_back(instance);
         }
-        self.advance(instance.lane);
+        self.advance_decided(instance.lane);
     }
 
     /// The next instance to apply. Call this until it returns `None` before you save state.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Option<(Instance, Value)> {
-        if self.sealed {
+        if self.epoch_ended {
             return None;
         }
         while self.ready.is_empty() {
-            let root = self.examine.pop_front()?;
+            let root = self.to_examine.pop_front()?;
             self.search_from(root);
         }
         let ready = self.ready.pop_front()?;
-        self.executed.insert(ready.instance);
-        self.inside = !ready.last;
-        self.sealed = ready.value.is_seal();
+        self.applied.insert(ready.instance);
+        self.inside_component = !ready.last;
+        self.epoch_ended = ready.value.is_reconfig();
         Some((ready.instance, ready.value))
     }
 
@@ -183,14 +184,14 @@ impl Graph {
         std::mem::take(&mut self.noops)
     }
 
-    /// What is applied: the returned instances and the no-ops.
+    /// The applied instances: those returned, and the no-ops.
     pub fn frontier(&self) -> &Frontier {
-        &self.executed
+        &self.applied
     }
 
     /// Whether every component was returned completely or not at all.
-    pub fn between_components(&self) -> bool {
-        !self.inside
+    pub fn is_between_components(&self) -> bool {
+        !self.inside_component
     }
 
     /// The undecided instances that decided ones wait for, at most 4,096 in each lane.
@@ -200,46 +201,47 @@ impl Graph {
             let id = LaneId(index as u8);
             let undecided =
                 (lane.decided..to).map(move |number| Instance { lane: id, number }).filter(|&instance| !self.is_decided(instance));
-            let behind = self.behind.range(Instance { lane: id, number: to }..=Instance { lane: id, number: u64::MAX });
-            let behind = behind.map(|(&instance, _)| instance).filter(|&instance| !self.is_decided(instance));
-            undecided.take(WANTED_MAX).chain(behind)
+            let blocking = self.blocked_on.range(Instance { lane: id, number: to }..=Instance { lane: id, number: u64::MAX });
+            let blocking = blocking.map(|(&instance, _)| instance).filter(|&instance| !self.is_decided(instance));
+            undecided.take(WANTED_MAX).chain(blocking)
         })
     }
 
-    /// The first instance in `other` that is not ordered, if it is not decided either. What a decided one waits for is [`Graph::wanted`].
+    /// The first unordered instance in `other`, if it is also undecided. For the instances that block a decided one, see
+    /// [`DependencyGraph::wanted`].
     pub fn undecided_in(&self, other: &Frontier) -> Option<Instance> {
         let missing = if other.epoch == self.ordered.epoch { self.ordered.first_missing(other) } else { None };
         missing.filter(|&instance| !self.is_decided(instance))
     }
 
-    /// A snapshot up to `frontier` was installed.
+    /// Marks the instances covered by an installed snapshot as applied.
     pub fn install(&mut self, frontier: Frontier) {
-        self.widen(frontier.lanes.len());
-        for (lane, done) in self.lanes.iter_mut().zip(&frontier.lanes) {
-            lane.nodes.retain(|number, _| !done.contains(*number));
+        self.ensure_lanes(frontier.lanes.len());
+        for (lane, applied) in self.lanes.iter_mut().zip(&frontier.lanes) {
+            lane.nodes.retain(|number, _| !applied.contains(*number));
         }
         self.ready.retain(|ready| !frontier.contains(ready.instance));
-        self.inside = self.inside && !self.ready.is_empty();
-        self.executed.join(&frontier);
+        self.inside_component = self.inside_component && !self.ready.is_empty();
+        self.applied.join(&frontier);
         self.ordered.join(&frontier);
         let ordered = &self.ordered;
-        self.behind.retain(|&instance, waiting| {
+        self.blocked_on.retain(|&instance, waiting| {
             if ordered.contains(instance) {
-                self.examine.extend(waiting.drain(..));
+                self.to_examine.extend(waiting.drain(..));
             }
             !waiting.is_empty()
         });
         for index in 0..self.lanes.len() {
-            self.advance(LaneId(index as u8));
+            self.advance_decided(LaneId(index as u8));
         }
     }
 
-    /// How many decided instances wait for others.
+    /// The number of decided instances that are waiting for others.
     pub fn waiting(&self) -> usize {
         self.lanes.iter().map(|lane| lane.nodes.len()).sum::<usize>() + self.ready.len()
     }
 
-    fn widen(&mut self, lanes: usize) {
+    fn ensure_lanes(&mut self, lanes: usize) {
         if self.lanes.len() < lanes {
             self.lanes.resize_with(lanes, Lane::default);
         }
@@ -257,80 +259,81 @@ impl Graph {
         self.lanes.get_mut(usize::from(instance.lane.0))?.nodes.get_mut(&instance.number)
     }
 
-    /// An instance is ordered: wakes those that waited for it.
+    /// Marks an instance as ordered and wakes the instances waiting for it.
     fn ordered(&mut self, instance: Instance) {
         self.ordered.insert(instance);
-        self.examine.extend(self.behind.remove(&instance).into_iter().flatten());
+        self.to_examine.extend(self.blocked_on.remove(&instance).into_iter().flatten());
     }
 
     fn is_decided(&self, instance: Instance) -> bool {
         self.ordered.contains(instance) || self.node(instance).is_some()
     }
 
-    /// Advances the number below which everything in a lane is decided, and wakes the instances that waited for it.
-    fn advance(&mut self, lane: LaneId) {
+    /// Advances a lane's contiguous decided prefix and wakes the instances waiting for it.
+    fn advance_decided(&mut self, lane: LaneId) {
         let mut number = self.lanes[usize::from(lane.0)].decided.max(self.ordered.below(lane));
         while self.is_decided(Instance { lane, number }) {
             number += 1;
         }
         let state = self.lane_mut(lane);
         state.decided = number;
-        let still = state.waiting.split_off(&(number + 1));
-        let woken = std::mem::replace(&mut state.waiting, still);
-        self.examine.extend(woken.into_values().flatten());
+        let remaining = state.waiting.split_off(&(number + 1));
+        let woken = std::mem::replace(&mut state.waiting, remaining);
+        self.to_examine.extend(woken.into_values().flatten());
     }
 
-    /// Orders every component that `root` reaches. Incomplete ones go on waiting (Tarjan 1972, without recursion).
+    /// Orders every component reachable from `root`; incomplete ones keep waiting (Tarjan 1972, without recursion).
     fn search_from(&mut self, root: Instance) {
-        self.search += 1;
-        let mut found = Found::default();
+        self.search_id += 1;
+        let mut tarjan = TarjanSearch::default();
         if self.node(root).is_none() {
             return;
         }
-        if let Some(need) = self.enter(root, &mut found) {
-            return self.block(need, found.open);
+        if let Some(blocker) = self.enter(root, &mut tarjan) {
+            return self.block(blocker, tarjan.stack);
         }
-        while let Some((at, edge)) = found.path.last_mut() {
+        while let Some((at, edge)) = tarjan.path.last_mut() {
             let at = *at;
             let next = self.node(at).and_then(|node| node.edges.as_ref()).and_then(|edges| edges.get(*edge)).copied();
             *edge += 1;
             let Some(next) = next else {
-                self.leave(&mut found);
+                self.leave(&mut tarjan);
                 continue;
             };
-            match self.node(next).map(|node| (node.search == self.search, node.index)) {
+            match self.node(next).map(|node| (node.search_id == self.search_id, node.index)) {
                 None => {} // Already ordered.
-                Some((true, index)) => self.lower(at, index),
+                Some((true, index)) => self.update_lowlink(at, index),
                 Some((false, _)) => {
-                    if let Some(need) = self.enter(next, &mut found) {
-                        return self.block(need, found.open);
+                    if let Some(blocker) = self.enter(next, &mut tarjan) {
+                        return self.block(blocker, tarjan.stack);
                     }
                 }
             }
         }
     }
 
-    /// Visits a node, unless it or something that it reaches is known to wait.
-    fn enter(&mut self, instance: Instance, found: &mut Found) -> Option<Need> {
-        found.open.push(instance);
+    /// Visits a node, or returns the condition that blocks it or a node reachable from it.
+    fn enter(&mut self, instance: Instance, tarjan: &mut TarjanSearch) -> Option<Blocker> {
+        tarjan.stack.push(instance);
         let (lanes, ordered) = (&self.lanes, &self.ordered);
-        let unmet = |need: &Need| match *need {
-            Need::Decided(lane, bound) => lanes[usize::from(lane.0)].decided < bound,
-            Need::Ordered(instance) => !ordered.contains(instance),
+        let unmet = |blocker: &Blocker| match *blocker {
+            Blocker::Decided(lane, bound) => lanes[usize::from(lane.0)].decided < bound,
+            Blocker::Ordered(instance) => !ordered.contains(instance),
         };
         let node = self.node(instance).expect("only unordered nodes are entered");
-        let lacks = || node.deps.iter().enumerate().map(|(lane, &bound)| Need::Decided(LaneId(lane as u8), bound)).find(unmet);
-        let misses = || node.after.as_ref().and_then(|after| ordered.first_missing(after)).map(Need::Ordered);
-        if let Some(need) = node.blocked.filter(unmet).or_else(lacks).or_else(misses) {
-            return Some(need);
+        let undecided_dependency =
+            || node.deps.iter().enumerate().map(|(lane, &bound)| Blocker::Decided(LaneId(lane as u8), bound)).find(unmet);
+        let unordered_predecessor = || node.after.as_ref().and_then(|after| ordered.first_missing(after)).map(Blocker::Ordered);
+        if let Some(blocker) = node.blocked.filter(unmet).or_else(undecided_dependency).or_else(unordered_predecessor) {
+            return Some(blocker);
         }
         let edges = if node.edges.is_none() { Some(self.edges(instance, node)) } else { None };
-        let (search, index) = (self.search, found.visited);
+        let (search, index) = (self.search_id, tarjan.visited);
         let node = self.node_mut(instance).expect("the node was found above");
         node.edges = edges.or(node.edges.take());
-        (node.blocked, node.search, node.index, node.low) = (None, search, index, index);
-        found.visited += 1;
-        found.path.push((instance, 0));
+        (node.blocked, node.search_id, node.index, node.lowlink) = (None, search, index, index);
+        tarjan.visited += 1;
+        tarjan.path.push((instance, 0));
         None
     }
 
@@ -345,12 +348,13 @@ impl Graph {
                     continue;
                 }
                 edges.push(dependency);
-                if stands_for(other.value.footprint(), node.value.footprint()) {
-                    // What `other` lists of its own lane is reached through it. The scan goes on between that bound and `other` itself.
+                if subsumes(other.value.footprint(), node.value.footprint()) {
+                    // The dependencies of `other` in its own lane are reachable through it, so only the range between that bound and
+                    // `other` remains to be scanned.
                     let listed = other.deps.get(index).copied().unwrap_or(0).min(number);
                     let between = self.lanes[index].nodes.range(listed..number).map(|(&number, node)| (number, &node.value));
                     let unlisted = between.filter(|(_, value)| node.value.interferes(value));
-                    edges.extend(unlisted.map(|(number, _)| Instance { lane, number }).filter(|&found| found != instance));
+                    edges.extend(unlisted.map(|(number, _)| Instance { lane, number }).filter(|&tarjan| tarjan != instance));
                     break;
                 }
             }
@@ -359,59 +363,59 @@ impl Graph {
     }
 
     /// Leaves the last node of the path. If it is the root of a component, orders that component.
-    fn leave(&mut self, found: &mut Found) {
-        let (at, _) = found.path.pop().expect("a node is left only after it was entered");
+    fn leave(&mut self, tarjan: &mut TarjanSearch) {
+        let (at, _) = tarjan.path.pop().expect("a node is left only after it was entered");
         let node = self.node(at).expect("nodes on the path are not ordered yet");
-        let (index, low) = (node.index, node.low);
-        if let Some(&(parent, _)) = found.path.last() {
-            self.lower(parent, low);
+        let (index, low) = (node.index, node.lowlink);
+        if let Some(&(parent, _)) = tarjan.path.last() {
+            self.update_lowlink(parent, low);
         }
         if low == index {
-            let start = found.open.iter().rposition(|&open| open == at).expect("nodes on the path are open");
-            let component = found.open.split_off(start);
-            self.order(component);
+            let start = tarjan.stack.iter().rposition(|&open| open == at).expect("nodes on the path are on the stack");
+            let component = tarjan.stack.split_off(start);
+            self.order_component(component);
         }
     }
 
-    fn lower(&mut self, instance: Instance, low: usize) {
+    fn update_lowlink(&mut self, instance: Instance, low: usize) {
         let node = self.node_mut(instance).expect("nodes on the path are not ordered yet");
-        node.low = node.low.min(low);
+        node.lowlink = node.lowlink.min(low);
     }
 
     /// Orders a component. Everything that it depends on is already ordered.
-    fn order(&mut self, component: Vec<Instance>) {
+    fn order_component(&mut self, component: Vec<Instance>) {
         let mut component: Vec<(bool, Instance, Value)> = component
             .into_iter()
             .map(|instance| {
                 let node = self.lane_mut(instance.lane).nodes.remove(&instance.number).expect("an instance must be ordered once");
-                (node.value.is_seal(), instance, node.value)
+                (node.value.is_reconfig(), instance, node.value)
             })
             .collect();
-        component.sort_unstable_by_key(|&(seal, instance, _)| (seal, instance));
+        component.sort_unstable_by_key(|&(reconfig, instance, _)| (reconfig, instance));
         let size = component.len();
-        for (place, (_, instance, value)) in component.into_iter().enumerate() {
+        for (position, (_, instance, value)) in component.into_iter().enumerate() {
             self.ordered(instance);
-            self.ready.push_back(Ready { instance, value, last: place + 1 == size });
+            self.ready.push_back(ReadyInstance { instance, value, last: position + 1 == size });
         }
     }
 
-    /// All open nodes reach one that waits. Each of them waits for the same, and is examined again when that is there.
-    fn block(&mut self, need: Need, open: Vec<Instance>) {
+    /// Blocks every node on the stack, since all of them reach a blocked node. They are re-examined once the condition is met.
+    fn block(&mut self, blocker: Blocker, open: Vec<Instance>) {
         for instance in open {
-            let before = self.node_mut(instance).expect("open nodes are not ordered yet").blocked.replace(need);
-            if before == Some(need) {
+            let before = self.node_mut(instance).expect("nodes on the stack are not ordered yet").blocked.replace(blocker);
+            if before == Some(blocker) {
                 continue;
             }
-            match need {
-                Need::Decided(lane, bound) => self.lane_mut(lane).waiting.entry(bound).or_default().push(instance),
-                Need::Ordered(other) => self.behind.entry(other).or_default().push(instance),
+            match blocker {
+                Blocker::Decided(lane, bound) => self.lane_mut(lane).waiting.entry(bound).or_default().push(instance),
+                Blocker::Ordered(other) => self.blocked_on.entry(other).or_default().push(instance),
             }
         }
     }
 }
 
 /// Whether everything that conflicts with `footprint` also conflicts with `other`.
-fn stands_for(other: &Footprint, footprint: &Footprint) -> bool {
+fn subsumes(other: &Footprint, footprint: &Footprint) -> bool {
     *other == Footprint::Everything || other == footprint
 }
 
@@ -419,7 +423,7 @@ fn stands_for(other: &Footprint, footprint: &Footprint) -> bool {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use concur_core::{Batch, BatchId, BootCount, Epoch, ReplicaId, Rng, Seal, Span};
+    use concur_core::{Batch, BatchId, BootCount, Epoch, ReconfigEntry, ReplicaId, Rng, Span};
 
     fn at(lane: u8, number: u64) -> Instance {
         Instance { lane: LaneId(lane), number }
@@ -433,19 +437,19 @@ mod tests {
         Value::Batch(Batch { id: id(instance), logged_ms: 0, footprint, commands: Bytes::new() })
     }
 
-    fn graph() -> Graph {
-        Graph::new(Frontier::start(Epoch(1)))
+    fn graph() -> DependencyGraph {
+        DependencyGraph::new(Frontier::start(Epoch(1)))
     }
 
-    fn drain(graph: &mut Graph) -> Vec<Instance> {
+    fn drain(graph: &mut DependencyGraph) -> Vec<Instance> {
         std::iter::from_fn(|| graph.next()).map(|(instance, _)| instance).collect()
     }
 
-    /// Random decisions in which one of two conflicting instances always lists the other, as the protocol guarantees.
-    fn decisions(rng: &mut Rng, lanes: usize, each: u64) -> Vec<(Instance, Value, Vec<u64>)> {
+    /// Random decisions in which one of two conflicting instances always depends on the other, as the protocol guarantees.
+    fn decisions(rng: &mut Rng, lanes: usize, per_lane: u64) -> Vec<(Instance, Value, Vec<u64>)> {
         let mut all = Vec::new();
         let keys = 1 + rng.below(6);
-        for number in 0..each {
+        for number in 0..per_lane {
             for lane in 0..lanes {
                 let instance = at(lane as u8, number);
                 let key = |rng: &mut Rng| Span::Key(Bytes::from(vec![b'a' + rng.below(keys) as u8]));
@@ -455,7 +459,7 @@ mod tests {
                     3 => batch(instance, Footprint::Spans { reads: vec![key(rng), key(rng)], writes: vec![] }),
                     _ => batch(instance, Footprint::Spans { reads: vec![key(rng)], writes: vec![key(rng), key(rng)] }),
                 };
-                let near = |rng: &mut Rng| (number + rng.below(4)).saturating_sub(2).min(each);
+                let near = |rng: &mut Rng| (number + rng.below(4)).saturating_sub(2).min(per_lane);
                 let mut deps: Vec<u64> = (0..lanes).map(|_| if rng.below(3) == 0 { 0 } else { near(rng) }).collect();
                 deps[lane] = number;
                 all.push((instance, value, deps));
@@ -479,39 +483,39 @@ mod tests {
         all
     }
 
-    fn shuffle<T>(rng: &mut Rng, items: &mut [T], reach: usize) {
+    fn shuffle<T>(rng: &mut Rng, items: &mut [T], distance_max: usize) {
         for i in 0..items.len() {
-            let j = i + rng.below(reach.min(items.len() - i) as u64) as usize;
+            let j = i + rng.below(distance_max.min(items.len() - i) as u64) as usize;
             items.swap(i, j);
         }
     }
 
     #[test]
-    fn graph_orders_conflicts_alike_on_every_replica() {
+    fn conflicts_are_ordered_identically_on_every_replica() {
         for seed in 0..600 {
             let mut rng = Rng::new(seed);
-            let (lanes, each) = (2 + rng.below(4) as usize, 4 + rng.below(12));
-            let all = decisions(&mut rng, lanes, each);
+            let (lanes, per_lane) = (2 + rng.below(4) as usize, 4 + rng.below(12));
+            let all = decisions(&mut rng, lanes, per_lane);
             let mut orders = Vec::new();
             for _ in 0..3 {
-                let mut heard = all.clone();
-                let reach = [3, 20, 1000][rng.below(3) as usize];
-                shuffle(&mut rng, &mut heard, reach);
+                let mut delivered = all.clone();
+                let distance_max = [3, 20, 1000][rng.below(3) as usize];
+                shuffle(&mut rng, &mut delivered, distance_max);
                 let (mut graph, mut order) = (graph(), Vec::new());
-                for (instance, value, deps) in heard {
-                    graph.decided(instance, value.clone(), deps.clone());
-                    graph.decided(instance, value, deps);
+                for (instance, value, deps) in delivered {
+                    graph.add_decision(instance, value.clone(), deps.clone());
+                    graph.add_decision(instance, value, deps);
                     order.extend(drain(&mut graph));
-                    assert!(graph.between_components());
+                    assert!(graph.is_between_components());
                 }
                 assert_eq!((graph.waiting(), graph.wanted().count()), (0, 0), "seed {seed}");
-                assert_eq!(graph.frontier().count(), lanes as u64 * each, "seed {seed}");
+                assert_eq!(graph.frontier().count(), lanes as u64 * per_lane, "seed {seed}");
                 orders.push(order);
             }
-            let place = |order: &Vec<Instance>, what| order.iter().position(|&instance| instance == what);
+            let position = |order: &Vec<Instance>, target| order.iter().position(|&instance| instance == target);
             for (a, (left, value, _)) in all.iter().enumerate() {
                 for (right, other, _) in &all[..a] {
-                    let first: Vec<bool> = orders.iter().map(|order| place(order, *left) < place(order, *right)).collect();
+                    let first: Vec<bool> = orders.iter().map(|order| position(order, *left) < position(order, *right)).collect();
                     assert!(!value.interferes(other) || first.iter().all(|&f| f == first[0]), "seed {seed}: {left} and {right}");
                 }
             }
@@ -522,32 +526,32 @@ mod tests {
     fn graph_returns_nothing_before_its_dependencies_are_decided() {
         let mut graph = graph();
         let write = |instance| batch(instance, Footprint::write(Bytes::from_static(b"k")));
-        graph.decided(at(0, 0), write(at(0, 0)), vec![0, 1, 0]);
-        graph.decided(at(1, 0), write(at(1, 0)), vec![1, 0, 2]);
-        graph.decided(at(2, 1), write(at(2, 1)), vec![0, 0, 1]);
+        graph.add_decision(at(0, 0), write(at(0, 0)), vec![0, 1, 0]);
+        graph.add_decision(at(1, 0), write(at(1, 0)), vec![1, 0, 2]);
+        graph.add_decision(at(2, 1), write(at(2, 1)), vec![0, 0, 1]);
         assert_eq!(drain(&mut graph), []);
         assert_eq!(graph.wanted().collect::<Vec<_>>(), [at(2, 0)]);
-        graph.decided(at(2, 0), Value::Noop, vec![0, 0, 0]);
+        graph.add_decision(at(2, 0), Value::Noop, vec![0, 0, 0]);
         assert_eq!(drain(&mut graph), [at(2, 1), at(0, 0), at(1, 0)]);
     }
 
     #[test]
-    fn graph_returns_a_seal_last_and_nothing_after_it() {
+    fn reconfig_entry_is_returned_last() {
         let mut graph = graph();
         let write = |instance| batch(instance, Footprint::write(Bytes::from_static(b"k")));
-        let seal = Value::Seal(Seal { id: id(at(0, 0)), body: Bytes::new() });
-        graph.decided(at(0, 0), seal, vec![0, 1]);
-        graph.decided(at(1, 0), write(at(1, 0)), vec![1, 0]);
-        graph.decided(at(1, 1), write(at(1, 1)), vec![1, 1]);
+        let reconfig = Value::Seal(ReconfigEntry { id: id(at(0, 0)), body: Bytes::new() });
+        graph.add_decision(at(0, 0), reconfig, vec![0, 1]);
+        graph.add_decision(at(1, 0), write(at(1, 0)), vec![1, 0]);
+        graph.add_decision(at(1, 1), write(at(1, 1)), vec![1, 1]);
         assert_eq!(drain(&mut graph), [at(1, 0), at(0, 0)]);
         assert!(!graph.frontier().contains(at(1, 1)));
     }
 
     #[test]
-    fn graph_install_replaces_what_instances_waited_for() {
+    fn snapshot_unblocks_waiting_instances() {
         let mut graph = graph();
         let write = |instance| batch(instance, Footprint::write(Bytes::from_static(b"k")));
-        graph.decided(at(0, 3), write(at(0, 3)), vec![3, 2]);
+        graph.add_decision(at(0, 3), write(at(0, 3)), vec![3, 2]);
         assert_eq!(drain(&mut graph), []);
         let mut frontier = Frontier::start(Epoch(1));
         for instance in [at(0, 0), at(0, 1), at(0, 2), at(1, 0), at(1, 1)] {
@@ -559,35 +563,35 @@ mod tests {
     }
 
     #[test]
-    fn graph_returns_an_instance_after_what_its_client_had_seen() {
+    fn instance_waits_for_the_position_its_client_observed() {
         let write = |instance, key: &'static [u8]| batch(instance, Footprint::write(Bytes::from_static(key)));
         let (mut seen, mut old) = (Frontier::start(Epoch(1)), Frontier::start(Epoch(0)));
         seen.insert(at(0, 0));
         seen.insert(at(2, 1));
         old.insert(at(0, 7));
         let mut graph = graph();
-        graph.decided_after(at(1, 0), write(at(1, 0), b"b"), vec![], Some(seen.clone()));
-        graph.decided(at(1, 1), write(at(1, 1), b"b"), vec![0, 1]);
-        graph.decided_after(at(1, 2), write(at(1, 2), b"c"), vec![], Some(old));
+        graph.add_decision_after(at(1, 0), write(at(1, 0), b"b"), vec![], Some(seen.clone()));
+        graph.add_decision(at(1, 1), write(at(1, 1), b"b"), vec![0, 1]);
+        graph.add_decision_after(at(1, 2), write(at(1, 2), b"c"), vec![], Some(old));
         assert_eq!(drain(&mut graph), [at(1, 2)], "an earlier epoch is over");
         assert_eq!(graph.wanted().collect::<Vec<_>>(), [at(0, 0)]);
-        graph.decided(at(0, 0), write(at(0, 0), b"a"), vec![]);
+        graph.add_decision(at(0, 0), write(at(0, 0), b"a"), vec![]);
         assert_eq!(drain(&mut graph), [at(0, 0)]);
         assert_eq!(graph.wanted().collect::<Vec<_>>(), [at(2, 1)]);
-        let mut twin = graph.clone();
-        graph.decided(at(2, 1), Value::Noop, vec![]);
+        let mut copy = graph.clone();
+        graph.add_decision(at(2, 1), Value::Noop, vec![]);
         assert_eq!(drain(&mut graph), [at(1, 0), at(1, 1)]);
-        twin.install(seen);
-        assert_eq!(drain(&mut twin), [at(1, 0), at(1, 1)]);
+        copy.install(seen);
+        assert_eq!(drain(&mut copy), [at(1, 0), at(1, 1)]);
         assert_eq!((graph.waiting(), graph.wanted().count()), (0, 0));
     }
 
     #[test]
-    fn graph_searches_little_for_one_hot_key() {
+    fn hot_key_needs_few_searches() {
         let mut rng = Rng::new(5);
-        let (lanes, each) = (3, 3_000u64);
+        let (lanes, per_lane) = (3, 3_000u64);
         let mut all = Vec::new();
-        for number in 0..each {
+        for number in 0..per_lane {
             for lane in 0..lanes {
                 let near = |rng: &mut Rng| (number + 1).saturating_sub(rng.below(60));
                 let instance = at(lane as u8, number);
@@ -596,12 +600,12 @@ mod tests {
             }
         }
         shuffle(&mut rng, &mut all, 200);
-        let (mut graph, mut executed) = (graph(), 0);
+        let (mut graph, mut applied) = (graph(), 0);
         for (instance, value, deps) in all {
-            graph.decided(instance, value, deps);
-            executed += drain(&mut graph).len();
+            graph.add_decision(instance, value, deps);
+            applied += drain(&mut graph).len();
         }
-        assert_eq!(executed, 9_000);
-        assert!(graph.search < 9_000 * 40, "{} searches", graph.search);
+        assert_eq!(applied, 9_000);
+        assert!(graph.search_id < 9_000 * 40, "{} searches", graph.search_id);
     }
 }

@@ -1,21 +1,21 @@
-//! When a decision is final: the order in which decisions are applied ([`Sequencer`]), what has been applied ([`Executed`]), and the read
-//! consistency levels ([`Level`]).
+//! Execution order: the order in which decisions are applied ([`Sequencer`]), deduplication of applied commands ([`AppliedTable`]), and the
+//! read levels ([`Level`]).
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! Internal: only the items re-exported by the public crates, such as `concur`, are stable.
 //!
-//! A sequencer turns decisions into one order: [`Slots`] the prefix without gaps, [`Graph`] the strongly connected components of the
-//! dependency graph. It applies nothing itself, and knows neither clients nor the state machine.
+//! A sequencer turns decisions into a single order: [`SlotSequencer`] yields the gap-free prefix, and [`DependencyGraph`] the strongly
+//! connected components of the dependency graph. It applies nothing itself, and knows nothing of clients or the state machine.
 
-mod executed;
+mod applied_table;
+mod diverged_state;
 mod graph;
-mod level;
-mod parted;
 mod sequencer;
-mod slots;
+mod slot_sequencer;
+mod stamp;
 
-pub use executed::{Executed, InSession, Seen};
-pub use graph::Graph;
-pub use level::{Consistency, Level, Stamp};
-pub use parted::{Entries, Since};
-pub use sequencer::{Followed, Next, Sequencer};
-pub use slots::Slots;
+pub use applied_table::{AppliedTable, DedupResult, SessionPosition};
+pub use diverged_state::{CapturedEntries, ReplayEntry};
+pub use graph::DependencyGraph;
+pub use sequencer::{Followed, NextDecision, Sequencer};
+pub use slot_sequencer::SlotSequencer;
+pub use stamp::{Consistency, Level, Stamp};

@@ -1,22 +1,22 @@
-//! One interface for both sequencers, and for an order that another replica has made.
+//! A common interface to slot order, dependency order, and the order of another replica.
 
-use crate::{Graph, Slots};
+use crate::{DependencyGraph, SlotSequencer};
 use bytes::Bytes;
 use concur_core::{Frontier, Instance, Mark, Ordering, Run, Value};
 
-/// Turns decisions into one order.
+/// Turns decisions into a single apply order.
 #[derive(Debug, Clone)]
 pub enum Sequencer {
     /// By slot number.
-    Slots(Slots),
+    Slots(SlotSequencer),
     /// By dependencies.
-    Graph(Graph),
-    /// The order in which another replica has applied them; nothing is decided here.
-    Followed(Followed),
+    Graph(DependencyGraph),
+    /// In the order in which another replica applied them; this replica decides nothing.
+    Follower(Followed),
 }
 
-/// How far the order of a source was applied. Any source can continue it, because all replicas apply conflicting instances in the same
-/// order.
+/// The applied position in a source replica's order. Any source can continue from it, because all replicas apply conflicting instances in
+/// the same order.
 #[derive(Debug, Clone)]
 pub struct Followed {
     mark: Mark<Bytes>,
@@ -24,58 +24,59 @@ pub struct Followed {
 
 /// The next decision to apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Next {
+pub struct NextDecision {
     /// The instance.
     pub instance: Instance,
     /// The decided value.
     pub value: Value,
-    /// Its encoded order, where the protocol needs that of the last applied instance.
+    /// The encoded order, for protocols that need the order of the last applied instance.
     pub order: Bytes,
 }
 
 impl Sequencer {
-    /// Continues from the applied position.
+    /// Creates a sequencer that continues from the applied position.
     pub fn new(order: Ordering, mark: &Mark<Bytes>) -> Self {
         match order {
-            Ordering::Total => Self::Slots(Slots::new(mark)),
-            Ordering::Partial => Self::Graph(Graph::new(mark.frontier.clone())),
+            Ordering::Total => Self::Slots(SlotSequencer::new(mark)),
+            Ordering::Partial => Self::Graph(DependencyGraph::new(mark.frontier.clone())),
         }
     }
 
-    /// Continues from the applied position, in the order of a source.
-    pub fn followed(mark: Mark<Bytes>) -> Self {
-        Self::Followed(Followed { mark })
+    /// Creates a sequencer that follows a source's order from the applied position.
+    pub fn follower(mark: Mark<Bytes>) -> Self {
+        Self::Follower(Followed { mark })
     }
 
-    /// These instances are decided.
-    pub fn decided(&mut self, run: Run, value: Value, order: Bytes, dependencies: Option<Vec<u64>>) {
-        self.decided_after(run, value, order, dependencies, None);
+    /// Adds a run of decided instances.
+    pub fn add_decision(&mut self, run: Run, value: Value, order: Bytes, dependencies: Option<Vec<u64>>) {
+        self.add_decision_after(run, value, order, dependencies, None);
     }
 
-    /// The same where they come after a position. In slots they do anyway, since everything applied was decided earlier.
-    pub fn decided_after(&mut self, run: Run, value: Value, order: Bytes, dependencies: Option<Vec<u64>>, after: Option<Frontier>) {
+    /// Like [`add_decision`](Self::add_decision), for instances that must follow the position `after`. Slot order guarantees this anyway,
+    /// because everything applied was decided earlier.
+    pub fn add_decision_after(&mut self, run: Run, value: Value, order: Bytes, dependencies: Option<Vec<u64>>, after: Option<Frontier>) {
         match self {
-            Self::Slots(slots) => slots.decided(run, value, order),
+            Self::Slots(slots) => slots.add_decision(run, value, order),
             Self::Graph(graph) => {
                 assert_eq!(run.count, 1, "a graph must decide its instances one by one");
-                graph.decided_after(run.first, value, dependencies.unwrap_or_default(), after);
+                graph.add_decision_after(run.first, value, dependencies.unwrap_or_default(), after);
             }
-            Self::Followed(_) => unreachable!("a replica without a vote decides nothing"),
+            Self::Follower(_) => unreachable!("a non-voting replica decides nothing"),
         }
     }
 
     /// The next instance to apply.
-    pub fn pop(&mut self) -> Option<Next> {
+    pub fn pop(&mut self) -> Option<NextDecision> {
         match self {
-            Self::Slots(slots) => slots.pop().map(|(instance, value, order)| Next { instance, value, order }),
-            Self::Graph(graph) => graph.next().map(|(instance, value)| Next { instance, value, order: Bytes::new() }),
-            Self::Followed(_) => None,
+            Self::Slots(slots) => slots.pop().map(|(instance, value, order)| NextDecision { instance, value, order }),
+            Self::Graph(graph) => graph.next().map(|(instance, value)| NextDecision { instance, value, order: Bytes::new() }),
+            Self::Follower(_) => None,
         }
     }
 
-    /// The next instance in the source's order was applied. Only for [`Sequencer::Followed`].
-    pub fn follow(&mut self, instance: Instance, order: Bytes) {
-        let Self::Followed(Followed { mark }) = self else { unreachable!("a voter makes the order itself") };
+    /// Records that the next instance in the source's order was applied. Valid only for [`Sequencer::Follower`].
+    pub fn record_applied(&mut self, instance: Instance, order: Bytes) {
+        let Self::Follower(Followed { mark }) = self else { unreachable!("a voter determines the order itself") };
         let lane = usize::from(instance.lane.0);
         mark.frontier.insert(instance);
         if !order.is_empty() {
@@ -89,7 +90,7 @@ impl Sequencer {
     /// The no-ops applied since the last call without being returned by `pop`.
     pub fn take_noops(&mut self) -> Vec<Instance> {
         match self {
-            Self::Slots(_) | Self::Followed(_) => Vec::new(),
+            Self::Slots(_) | Self::Follower(_) => Vec::new(),
             Self::Graph(graph) => graph.take_noops(),
         }
     }
@@ -99,24 +100,25 @@ impl Sequencer {
         match self {
             Self::Slots(slots) => slots.wanted().into_iter().collect(),
             Self::Graph(graph) => graph.wanted().collect(),
-            Self::Followed(_) => Vec::new(),
+            Self::Follower(_) => Vec::new(),
         }
     }
 
-    /// The first instance in `other` that this replica has to hear of. In slots the protocol tells every replica of each by itself.
+    /// The first instance in `other` that this replica must request. Slot protocols deliver every decision to every replica without a
+    /// request.
     pub fn undecided_in(&self, other: &Frontier) -> Option<Instance> {
         match self {
             Self::Graph(graph) => graph.undecided_in(other),
-            Self::Slots(_) | Self::Followed(_) => None,
+            Self::Slots(_) | Self::Follower(_) => None,
         }
     }
 
-    /// What is applied.
+    /// The applied instances.
     pub fn frontier(&self) -> Frontier {
         match self {
             Self::Slots(slots) => slots.frontier(),
             Self::Graph(graph) => graph.frontier().clone(),
-            Self::Followed(followed) => followed.mark.frontier.clone(),
+            Self::Follower(cursor) => cursor.mark.frontier.clone(),
         }
     }
 
@@ -125,7 +127,7 @@ impl Sequencer {
         match self {
             Self::Slots(slots) => slots.covers(other),
             Self::Graph(graph) => graph.frontier().covers(other),
-            Self::Followed(followed) => followed.mark.frontier.covers(other),
+            Self::Follower(cursor) => cursor.mark.frontier.covers(other),
         }
     }
 
@@ -134,16 +136,16 @@ impl Sequencer {
         match self {
             Self::Slots(slots) => instance.lane.0 == 0 && instance.number < slots.below(),
             Self::Graph(graph) => graph.frontier().contains(instance),
-            Self::Followed(followed) => followed.mark.frontier.contains(instance),
+            Self::Follower(cursor) => cursor.mark.frontier.contains(instance),
         }
     }
 
-    /// How many instances are applied.
-    pub fn executed_count(&self) -> u64 {
+    /// The number of applied instances.
+    pub fn applied_count(&self) -> u64 {
         match self {
             Self::Slots(slots) => slots.below(),
             Self::Graph(graph) => graph.frontier().count(),
-            Self::Followed(followed) => followed.mark.frontier.count(),
+            Self::Follower(cursor) => cursor.mark.frontier.count(),
         }
     }
 
@@ -152,26 +154,26 @@ impl Sequencer {
         match self {
             Self::Slots(slots) => slots.mark(),
             Self::Graph(graph) => Mark { frontier: graph.frontier().clone(), orders: Vec::new() },
-            Self::Followed(followed) => followed.mark.clone(),
+            Self::Follower(cursor) => cursor.mark.clone(),
         }
     }
 
-    /// A snapshot up to `mark` was installed.
+    /// Advances to the position of an installed snapshot.
     pub fn install(&mut self, mark: &Mark<Bytes>) {
         match self {
             Self::Slots(slots) => slots.install(mark),
             Self::Graph(graph) => graph.install(mark.frontier.clone()),
-            Self::Followed(followed) if followed.mark.frontier.covers(&mark.frontier) => {}
-            Self::Followed(followed) => followed.mark = mark.clone(),
+            Self::Follower(cursor) if cursor.mark.frontier.covers(&mark.frontier) => {}
+            Self::Follower(cursor) => cursor.mark = mark.clone(),
         }
     }
 
-    /// How many decided instances wait for others.
+    /// The number of decided instances that are waiting for others.
     pub fn waiting(&self) -> usize {
         match self {
             Self::Slots(slots) => slots.waiting(),
             Self::Graph(graph) => graph.waiting(),
-            Self::Followed(_) => 0,
+            Self::Follower(_) => 0,
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Limits on the size of an answer.
+//! Limits on the size of a response.
 //!
-//! A small request can ask for a huge answer, such as a transaction that reads one range a hundred times. The index knows the size of every
-//! record, so the store charges each part of an answer to a [`Budget`] before it reads the values. Once the budget is exceeded it builds
-//! nothing more, and the caller gets an [`Oversized`]. The budget never affects what a command writes.
+//! A small request can produce a huge response, such as a transaction that reads one range a hundred times. The index knows the size of
+//! every record, so the store charges each part of a response to a [`Budget`] before it reads the values. Once the budget is exceeded, the
+//! store stops building the response and the caller gets an [`Oversized`]. The budget never affects a command's writes.
 
 use crate::Revision;
 use crate::command::FORMAT;
@@ -11,26 +11,26 @@ use bytes::Bytes;
 use concur_core::{Malformed, Reader, Wire};
 use std::fmt;
 
-/// The largest answer that a member builds in memory: its keys and values, and 64 bytes for each key.
+/// The largest response that a member builds in memory, counting keys, values and 64 bytes per key.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// The tag that follows those of [`Reply`](crate::Reply) in the encoding.
-const OVERSIZED: u8 = 10;
+/// The wire tag, which follows the tags of [`Reply`](crate::Reply).
+const OVERSIZED_TAG: u8 = 10;
 
-/// The reply that replaces one above the size limit.
+/// The reply that is sent in place of a response above the size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Oversized {
     /// Whether the request was a write. If so, it was applied in full.
     pub applied: bool,
-    /// For a transaction, whether its compares held.
+    /// For a transaction, whether its compares succeeded.
     pub succeeded: Option<bool>,
     /// The store's revision after the request.
     pub revision: Revision,
 }
 
 impl Oversized {
-    /// Decodes a reply if it is of this kind.
+    /// Decodes an encoded reply; `None` if it is not an `Oversized`.
     pub fn in_reply(reply: &Bytes) -> Option<Self> {
         Self::from_bytes(reply).ok()
     }
@@ -44,7 +44,7 @@ impl fmt::Display for Oversized {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let limit = ANSWER_BYTES_MAX >> 20;
         if !self.applied {
-            return write!(f, "the answer is too large (limit {limit} MiB) and nothing was written: read fewer keys at a time");
+            return write!(f, "the response is too large (limit {limit} MiB) and nothing was written: read fewer keys at a time");
         }
         let branch = match self.succeeded {
             Some(true) => " (success branch)",
@@ -52,11 +52,11 @@ impl fmt::Display for Oversized {
             None => "",
         };
         write!(f, "the write was applied{branch}")?;
-        // A store that is ordered per key has no revision.
+        // A store with per-key ordering has no global revision.
         if self.revision != Revision(0) {
             write!(f, " and the store is at revision {}", self.revision)?;
         }
-        write!(f, ", but the answer is too large to return")?;
+        write!(f, ", but the response is too large to return")?;
         write!(f, " (limit {limit} MiB, less for a retry in a session): do not repeat the write")
     }
 }
@@ -65,19 +65,19 @@ impl std::error::Error for Oversized {}
 
 impl Wire for Oversized {
     fn put(&self, out: &mut Vec<u8>) {
-        out.extend([FORMAT, OVERSIZED]);
+        out.extend([FORMAT, OVERSIZED_TAG]);
         (self.applied, self.succeeded, self.revision).put(out);
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        if (r.byte()?, r.byte()?) != (FORMAT, OVERSIZED) {
+        if (r.byte()?, r.byte()?) != (FORMAT, OVERSIZED_TAG) {
             return Err(Malformed { what: "oversized reply" });
         }
         Ok(Self { applied: Wire::get(r)?, succeeded: Wire::get(r)?, revision: Wire::get(r)? })
     }
 }
 
-/// Counts the size of one answer. The count depends only on the request and the replicated state, until it exceeds the limit.
+/// Tracks the size of one response. Until it exceeds the limit, the count depends only on the request and the replicated state.
 #[derive(Debug)]
 pub(crate) struct Budget {
     used_bytes: usize,
@@ -93,7 +93,7 @@ impl Budget {
         Self::new(usize::MAX)
     }
 
-    /// The budget of an answer that nobody needs.
+    /// An exhausted budget, for a response that no client is waiting for.
     pub(crate) fn exceeded() -> Self {
         Self { used_bytes: 1, bytes_max: 0 }
     }
@@ -106,13 +106,13 @@ impl Budget {
         self.used_bytes
     }
 
-    /// Adds a part of the answer. Returns whether it may be built.
+    /// Charges a part of the response. Returns whether it is within the budget.
     pub(crate) fn charge(&mut self, bytes: usize) -> bool {
         self.used_bytes = self.used_bytes.saturating_add(bytes);
         !self.is_exceeded()
     }
 
-    /// Adds whole records. Returns whether they may be read.
+    /// Charges whole records. Returns whether they are within the budget.
     pub(crate) fn charge_records<'a>(&mut self, mut versions: impl Iterator<Item = &'a Version>) -> bool {
         !self.is_exceeded() && versions.all(|version| self.charge(version.size_bytes() as usize))
     }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn store_without_revisions_names_none() {
+    fn oversized_message_omits_revision_zero() {
         let text = |revision| Oversized { applied: true, succeeded: None, revision: Revision(revision) }.to_string();
         assert!(text(7).starts_with("the write was applied and the store is at revision 7, but"));
         assert!(text(0).starts_with("the write was applied, but"));

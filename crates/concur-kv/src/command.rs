@@ -1,24 +1,24 @@
-//! Requests to the store: commands, which every replica applies, and queries, which one replica answers.
+//! Requests to the store: commands, which every replica applies, and queries, which one replica serves.
 //!
-//! Plain data with a compact encoding. The first byte is the version of the format, and a node reads every version up to its own. Requests
-//! about users and roles use the second version, all others the first.
+//! Requests are plain data with a compact encoding. The first byte is the format version, and a node reads every version up to its own.
+//! Auth requests use version 2, all others version 1.
 
-use crate::auth::{Asker, AuthCommand, COMMAND_AS, QUERY_AS, put_account};
+use crate::auth::{Account, AuthCommand, COMMAND_AS_TAG, QUERY_AS_TAG, put_account};
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
 use concur_core::wire::put_varint;
 use concur_core::wire::take_varint;
 use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
-/// The version of the encoding of commands, queries and their answers.
+/// The encoding version of commands, queries and their responses.
 pub(crate) const FORMAT: u8 = 1;
 
-/// The version that knows users and roles.
+/// The encoding version of auth requests.
 pub(crate) const FORMAT_AUTH: u8 = 2;
 
-const AUTH: u8 = 14;
+const AUTH_TAG: u8 = 14;
 
-/// A change, which every replica applies in the decided order.
+/// A replicated command, which every replica applies in commit order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Writes one key.
@@ -27,36 +27,36 @@ pub enum Command {
     DeleteRange(DeleteRange),
     /// Compares, then applies one of two lists of operations, all at one revision.
     Txn(Txn),
-    /// Drops the history below a revision.
+    /// Discards the history below a revision.
     Compact {
-        /// The oldest revision that can be read from then on.
+        /// The oldest revision that stays readable.
         revision: Revision,
     },
     /// Grants a lease.
     LeaseGrant {
-        /// Its id, picked by the proposer if the client did not.
+        /// The lease id, chosen by the proposer if the client gave none.
         id: LeaseId,
-        /// Its time to live in seconds, raised by the proposer to the least that the cluster can keep.
+        /// The TTL in seconds, raised by the proposer to the cluster's minimum.
         ttl_s: i64,
     },
-    /// Ends a lease and deletes its keys, in one revision.
+    /// Revokes a lease and deletes its keys, in one revision.
     LeaseRevoke {
         /// The lease.
         id: LeaseId,
     },
-    /// Renews leases: each gets its whole time to live again, from the logged time on.
+    /// Renews leases: each gets its full TTL again, counted from the logged time.
     LeaseRenew {
         /// The leases.
         ids: Vec<LeaseId>,
     },
-    /// Revokes those of these leases that were due and have not been renewed since; each takes a revision if it has keys.
+    /// Revokes the listed leases that were due and have not been renewed since. Each lease that has keys takes one revision.
     LeaseExpire {
-        /// Leases as [`Kv::expired`](crate::Kv::expired) gave them.
+        /// The leases, as returned by [`Kv::expired`](crate::Kv::expired).
         leases: Vec<DueLease>,
     },
-    /// Stops the leases' clock for an interval in which the cluster had no leader, so that leases which nobody could renew do not expire.
+    /// Pauses the lease clock for an interval in which the cluster had no leader, so that leases do not expire while renewal is impossible.
     LeaseGrace {
-        /// The length, in milliseconds.
+        /// The length of the interval, in milliseconds.
         by_ms: u64,
     },
     /// Arms an alarm of a member.
@@ -71,77 +71,77 @@ pub enum Command {
     },
     /// Sets the quota.
     SetQuota {
-        /// How large the store may become.
+        /// The maximum size of the store.
         quota_bytes: u64,
     },
-    /// In a namespace ordered per key, drops the tombstones of deleted keys. Keys created later start above every dropped version.
+    /// With per-key ordering, purges the tombstones of deleted keys. Keys created later start above every purged revision.
     Forget,
-    /// A read that is decided like a command.
+    /// A read that goes through consensus like a command.
     Read(Query),
-    /// A change of users and roles.
+    /// A change of users or roles.
     Auth(AuthCommand),
     /// A command with the account that sent it. It cannot contain another account.
     As {
-        /// Who asks.
-        asker: Asker,
+        /// The sender.
+        asker: Account,
         /// The command.
         command: Box<Command>,
     },
 }
 
-/// A question that one replica answers from its state.
+/// A read-only request that one replica serves from its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Query {
     /// Keys in a range.
     Range(RangeQuery),
-    /// A transaction that writes nothing.
+    /// A read-only transaction.
     Txn(Txn),
-    /// How long a lease has to live.
+    /// The remaining TTL of a lease.
     LeaseTimeToLive {
         /// The lease.
         id: LeaseId,
         /// Whether to list its keys.
         keys: bool,
-        /// The time of the question.
+        /// The time of the query.
         now_ms: u64,
     },
-    /// All leases, the next to expire first.
+    /// All leases, in order of expiry.
     Leases,
-    /// The alarms that are armed.
+    /// The active alarms.
     Alarms,
     /// A summary of the store.
     Status,
     /// A hash of the history up to a revision.
     HashAt {
-        /// Which; 0 is the current one.
+        /// The revision; 0 is the current one.
         revision: Revision,
     },
     /// A user's roles.
     User {
-        /// The name.
+        /// The user name.
         name: String,
     },
     /// The names of all users.
     Users,
-    /// What a role permits.
+    /// A role's permissions.
     Role {
-        /// The name.
+        /// The role name.
         name: String,
     },
     /// The names of all roles.
     Roles,
-    /// Whether auth is on.
+    /// Whether auth is enabled.
     AuthStatus,
     /// A query with the account that sent it. It cannot contain another account.
     As {
-        /// Who asks.
-        asker: Asker,
+        /// The sender.
+        asker: Account,
         /// The query.
         query: Box<Query>,
     },
 }
 
-/// Writes one key. If it names no lease, the key is detached from its old one.
+/// Writes one key. Without a lease, the key is detached from its previous lease.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Put {
     /// The key; never empty.
@@ -150,7 +150,7 @@ pub struct Put {
     pub value: Bytes,
     /// The lease to attach the key to.
     pub lease: LeaseId,
-    /// Whether to answer with the version before.
+    /// Whether to return the previous version.
     pub prev_kv: bool,
     /// Keep the value; the key must exist.
     pub ignore_value: bool,
@@ -161,47 +161,47 @@ pub struct Put {
 /// Deletes a key or a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeleteRange {
-    /// The key, or the first of the range; never empty.
+    /// The key, or the start of the range; never empty.
     pub key: Bytes,
-    /// The key behind the last; empty for one key, `\0` for every key from the first on.
+    /// The exclusive end of the range; empty for a single key, `\0` for no upper bound.
     pub range_end: Bytes,
-    /// Whether to answer with what was deleted.
+    /// Whether to return the deleted keys and values.
     pub prev_kv: bool,
 }
 
 /// Reads a key or a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RangeQuery {
-    /// The key, or the first of the range; never empty.
+    /// The key, or the start of the range; never empty.
     pub key: Bytes,
-    /// The key behind the last; empty for one key, `\0` for every key from the first on.
+    /// The exclusive end of the range; empty for a single key, `\0` for no upper bound.
     pub range_end: Bytes,
-    /// How many to answer with at most; 0 is all.
+    /// The maximum number of keys to return; 0 is unlimited.
     pub limit: i64,
-    /// At which revision; 0 is the current one.
+    /// The revision to read at; 0 is the current one.
     pub revision: Revision,
-    /// In which order.
+    /// The sort direction.
     pub sort_order: SortOrder,
-    /// The value to sort by.
+    /// The field to sort by.
     pub sort_target: SortTarget,
-    /// Leave the values out.
+    /// Omit the values.
     pub keys_only: bool,
-    /// Only count.
+    /// Return only the count.
     pub count_only: bool,
-    /// Only those modified here or later; 0 is no bound, as below.
+    /// The inclusive lower bound on the mod revision. For all four bounds, 0 means no bound.
     pub min_mod_revision: Revision,
-    /// Only those modified here or earlier.
+    /// The inclusive upper bound on the mod revision.
     pub max_mod_revision: Revision,
-    /// Only those created here or later.
+    /// The inclusive lower bound on the create revision.
     pub min_create_revision: Revision,
-    /// Only those created here or earlier.
+    /// The inclusive upper bound on the create revision.
     pub max_create_revision: Revision,
 }
 
-/// In which order a range is answered.
+/// The sort direction of a range query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SortOrder {
-    /// By key, or ascending if another target is named.
+    /// Key order, or ascending if the target is not the key.
     #[default]
     None,
     /// Smallest first.
@@ -210,7 +210,7 @@ pub enum SortOrder {
     Descend,
 }
 
-/// By what a range is sorted.
+/// The field that a range query sorts by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SortTarget {
     /// The key.
@@ -220,7 +220,7 @@ pub enum SortTarget {
     Version,
     /// The create revision.
     Create,
-    /// The revision.
+    /// The mod revision.
     Mod,
     /// The value.
     Value,
@@ -229,22 +229,22 @@ pub enum SortTarget {
 /// Compares, then executes one of two lists of operations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Txn {
-    /// All must hold.
+    /// The conditions, all of which must be true.
     pub compare: Vec<Compare>,
-    /// What is applied if they do.
+    /// The operations to apply if all conditions are true.
     pub success: Vec<Op>,
-    /// What is applied otherwise.
+    /// The operations to apply otherwise.
     pub failure: Vec<Op>,
 }
 
 /// One operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
-    /// Reads, and sees what the transaction wrote before.
+    /// A read, which sees the transaction's earlier writes.
     Range(RangeQuery),
-    /// Writes.
+    /// A put.
     Put(Put),
-    /// Deletes.
+    /// A delete.
     DeleteRange(DeleteRange),
     /// A nested transaction. Its compares are evaluated before anything is applied.
     Txn(Txn),
@@ -257,68 +257,68 @@ pub struct Compare {
     pub key: Bytes,
     /// The end of the range, as in [`RangeQuery::range_end`].
     pub range_end: Bytes,
-    /// How what is stored must relate to `target`.
+    /// The comparison operator.
     pub relation: Relation,
-    /// What it is compared with.
+    /// The field to compare, and the operand.
     pub target: Target,
 }
 
-/// How what is stored must relate to what is given.
+/// The operator of a compare. The stored field is its left operand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relation {
-    /// The same.
+    /// The stored field equals the operand.
     Equal,
-    /// What is stored is greater.
+    /// The stored field is greater than the operand.
     Greater,
-    /// What is stored is less.
+    /// The stored field is less than the operand.
     Less,
-    /// Not the same.
+    /// The stored field differs from the operand.
     NotEqual,
 }
 
-/// What a compare looks at, and the value that it gives.
+/// The field that a compare tests, with the operand.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// The version; a missing key has 0.
     Version(i64),
     /// The create revision; a missing key has 0.
     Create(Revision),
-    /// The revision; a missing key has 0.
+    /// The mod revision; a missing key has 0.
     Mod(Revision),
-    /// The value; any compare with a missing key's is false.
+    /// The value; every such compare on a missing key is false.
     Value(Bytes),
     /// The lease; a missing key has 0.
     Lease(LeaseId),
 }
 
-/// A lease that was due.
+/// A lease that was found to be past its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DueLease {
     /// The lease.
     pub id: LeaseId,
-    /// How often it had been renewed.
+    /// Its renewal count at that time.
     pub renewals: u64,
 }
 
 /// An alarm of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
-    /// The member; 0 if the store armed it by itself.
+    /// The member; 0 if the store itself raised the alarm.
     pub member: u64,
-    /// Which alarm.
+    /// The kind of alarm.
     pub kind: AlarmKind,
 }
 
-/// What an alarm is about.
+/// The cause of an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlarmKind {
-    /// The quota is exceeded: nothing that takes space is accepted.
+    /// The quota is exceeded: commands that need space are rejected.
     NoSpace,
-    /// A member's data is corrupt: nothing is accepted.
+    /// A member's data is corrupt: writes are rejected.
     Corrupt,
 }
 
-/// How deep transactions may nest, whatever the limit of operations. It keeps the decoder within the stack.
+/// The maximum nesting depth of transactions, whatever the operation limit. It bounds the decoder's stack use.
 pub(crate) const NESTING_MAX: usize = 128;
 
 impl Txn {
@@ -367,10 +367,10 @@ impl Wire for Txn {
 impl Wire for Op {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Range(range) => tagged(0, range, out),
-            Self::Put(put) => tagged(1, put, out),
-            Self::DeleteRange(delete) => tagged(2, delete, out),
-            Self::Txn(txn) => tagged(3, txn, out),
+            Self::Range(range) => put_tagged(0, range, out),
+            Self::Put(put) => put_tagged(1, put, out),
+            Self::DeleteRange(delete) => put_tagged(2, delete, out),
+            Self::Txn(txn) => put_tagged(3, txn, out),
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
@@ -378,30 +378,30 @@ impl Wire for Op {
     }
 }
 
-fn tagged<T: Wire>(tag: u8, value: &T, out: &mut Vec<u8>) {
+fn put_tagged<T: Wire>(tag: u8, value: &T, out: &mut Vec<u8>) {
     out.push(tag);
     value.put(out);
 }
 
-/// Small signed numbers in few bytes.
+/// Zigzag encoding keeps small negative numbers short.
 fn put_signed(value: i64, out: &mut Vec<u8>) {
     put_varint(((value << 1) ^ (value >> 63)) as u64, out);
 }
 
 fn get_signed(r: &mut Reader) -> Result<i64, Malformed> {
-    let folded = r.varint()?;
-    Ok((folded >> 1) as i64 ^ -((folded & 1) as i64))
+    let zigzag = r.varint()?;
+    Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
 }
 
-/// The key of an encoded command, if that begins like a plain put.
-pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
+/// Returns the key of an encoded command that starts like a plain put, without decoding the rest.
+pub(crate) fn peek_put_key(command: &[u8]) -> Option<&[u8]> {
     let &[FORMAT, 0, _flags, ref rest @ ..] = command else { return None };
     let mut rest = rest;
     let (_lease, key_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
     rest.get(..usize::try_from(key_bytes).ok()?)
 }
 
-// Put is what most commands are: its flags share a byte.
+// Most commands are puts, so the flags are packed into one byte.
 impl Wire for Put {
     fn put(&self, out: &mut Vec<u8>) {
         let flags = u8::from(self.prev_kv) | u8::from(self.ignore_value) << 1 | u8::from(self.ignore_lease) << 2;
@@ -421,10 +421,10 @@ impl Wire for Put {
     }
 }
 
-// Most ranges use few of the fields: a bit mask says which of the numbers follow.
+// Most range queries use few fields, so a bit mask marks the numeric fields that are present.
 impl Wire for RangeQuery {
     fn put(&self, out: &mut Vec<u8>) {
-        let numbers = self.numbers();
+        let numbers = self.numeric_fields();
         let mask = numbers.iter().enumerate().fold(0u8, |mask, (i, &n)| mask | u8::from(n != 0) << i);
         out.push(u8::from(self.keys_only) | u8::from(self.count_only) << 1);
         out.push(mask);
@@ -465,7 +465,7 @@ impl Wire for RangeQuery {
 }
 
 impl RangeQuery {
-    fn numbers(&self) -> [i64; 6] {
+    fn numeric_fields(&self) -> [i64; 6] {
         [
             self.limit,
             self.revision.0,
@@ -482,29 +482,29 @@ impl Wire for Command {
         match self {
             Self::Auth(command) => {
                 out.push(FORMAT_AUTH);
-                return tagged(AUTH, command, out);
+                return put_tagged(AUTH_TAG, command, out);
             }
-            Self::As { asker, command } => {
-                put_account(COMMAND_AS, asker, out);
+            Self::As { asker: account, command } => {
+                put_account(COMMAND_AS_TAG, account, out);
                 return command.put(out);
             }
             _ => out.push(FORMAT),
         }
         match self {
-            Self::Put(put) => tagged(0, put, out),
-            Self::DeleteRange(delete) => tagged(1, delete, out),
-            Self::Txn(txn) => tagged(2, txn, out),
-            Self::Compact { revision } => tagged(3, revision, out),
-            Self::LeaseGrant { id, ttl_s } => tagged(4, &(*id, *ttl_s), out),
-            Self::LeaseRevoke { id } => tagged(5, id, out),
-            Self::LeaseRenew { ids } => tagged(6, ids, out),
-            Self::LeaseExpire { leases } => tagged(7, leases, out),
-            Self::LeaseGrace { by_ms } => tagged(8, by_ms, out),
-            Self::AlarmArm { alarm } => tagged(9, alarm, out),
-            Self::AlarmDisarm { alarm } => tagged(10, alarm, out),
-            Self::SetQuota { quota_bytes } => tagged(11, quota_bytes, out),
+            Self::Put(put) => put_tagged(0, put, out),
+            Self::DeleteRange(delete) => put_tagged(1, delete, out),
+            Self::Txn(txn) => put_tagged(2, txn, out),
+            Self::Compact { revision } => put_tagged(3, revision, out),
+            Self::LeaseGrant { id, ttl_s } => put_tagged(4, &(*id, *ttl_s), out),
+            Self::LeaseRevoke { id } => put_tagged(5, id, out),
+            Self::LeaseRenew { ids } => put_tagged(6, ids, out),
+            Self::LeaseExpire { leases } => put_tagged(7, leases, out),
+            Self::LeaseGrace { by_ms } => put_tagged(8, by_ms, out),
+            Self::AlarmArm { alarm } => put_tagged(9, alarm, out),
+            Self::AlarmDisarm { alarm } => put_tagged(10, alarm, out),
+            Self::SetQuota { quota_bytes } => put_tagged(11, quota_bytes, out),
             Self::Forget => out.push(12),
-            Self::Read(query) => tagged(13, query, out),
+            Self::Read(query) => put_tagged(13, query, out),
             Self::Auth(_) | Self::As { .. } => {}
         }
     }
@@ -531,10 +531,10 @@ impl Command {
             (FORMAT, 11) => Self::SetQuota { quota_bytes: Wire::get(r)? },
             (FORMAT, 12) => Self::Forget,
             (FORMAT, 13) => Self::Read(Query::read(r, false)?),
-            (FORMAT_AUTH, AUTH) => Self::Auth(Wire::get(r)?),
-            (FORMAT_AUTH, COMMAND_AS) if outermost => Self::As { asker: Wire::get(r)?, command: Box::new(Self::read(r, false)?) },
+            (FORMAT_AUTH, AUTH_TAG) => Self::Auth(Wire::get(r)?),
+            (FORMAT_AUTH, COMMAND_AS_TAG) if outermost => Self::As { asker: Wire::get(r)?, command: Box::new(Self::read(r, false)?) },
             (FORMAT | FORMAT_AUTH, _) => return Err(Malformed { what: "command" }),
-            _ => return Err(Malformed { what: "version of a command" }),
+            _ => return Err(Malformed { what: "command format version" }),
         })
     }
 }
@@ -542,22 +542,22 @@ impl Command {
 impl Wire for Query {
     fn put(&self, out: &mut Vec<u8>) {
         let auth = matches!(self, Self::User { .. } | Self::Users | Self::Role { .. } | Self::Roles | Self::AuthStatus);
-        if let Self::As { asker, query } = self {
-            put_account(QUERY_AS, asker, out);
+        if let Self::As { asker: account, query } = self {
+            put_account(QUERY_AS_TAG, account, out);
             return query.put(out);
         }
         out.push(if auth { FORMAT_AUTH } else { FORMAT });
         match self {
-            Self::Range(range) => tagged(0, range, out),
-            Self::Txn(txn) => tagged(1, txn, out),
-            Self::LeaseTimeToLive { id, keys, now_ms } => tagged(2, &(*id, *keys, *now_ms), out),
+            Self::Range(range) => put_tagged(0, range, out),
+            Self::Txn(txn) => put_tagged(1, txn, out),
+            Self::LeaseTimeToLive { id, keys, now_ms } => put_tagged(2, &(*id, *keys, *now_ms), out),
             Self::Leases => out.push(3),
             Self::Alarms => out.push(4),
             Self::Status => out.push(5),
-            Self::HashAt { revision } => tagged(6, revision, out),
-            Self::User { name } => tagged(7, name, out),
+            Self::HashAt { revision } => put_tagged(6, revision, out),
+            Self::User { name } => put_tagged(7, name, out),
             Self::Users => out.push(8),
-            Self::Role { name } => tagged(9, name, out),
+            Self::Role { name } => put_tagged(9, name, out),
             Self::Roles => out.push(10),
             Self::AuthStatus => out.push(11),
             Self::As { .. } => {}
@@ -584,9 +584,9 @@ impl Query {
             (FORMAT_AUTH, 9) => Self::Role { name: Wire::get(r)? },
             (FORMAT_AUTH, 10) => Self::Roles,
             (FORMAT_AUTH, 11) => Self::AuthStatus,
-            (FORMAT_AUTH, QUERY_AS) if outermost => Self::As { asker: Wire::get(r)?, query: Box::new(Self::read(r, false)?) },
+            (FORMAT_AUTH, QUERY_AS_TAG) if outermost => Self::As { asker: Wire::get(r)?, query: Box::new(Self::read(r, false)?) },
             (FORMAT | FORMAT_AUTH, _) => return Err(Malformed { what: "query" }),
-            _ => return Err(Malformed { what: "version of a query" }),
+            _ => return Err(Malformed { what: "query format version" }),
         })
     }
 }
@@ -684,11 +684,11 @@ mod tests {
     }
 
     #[test]
-    fn key_of_a_put_is_found_without_decoding() {
+    fn put_key_is_found_without_decoding() {
         let put = Command::Put(Put { key: "key".into(), lease: LeaseId(-7000), ..Put::default() }).to_bytes();
-        assert_eq!(key_of_put(&put), Some(&b"key"[..]));
-        assert!((0..put.len() - 1).all(|cut| key_of_put(&put[..cut]).is_none()));
-        assert_eq!(key_of_put(&Command::Compact { revision: Revision(1) }.to_bytes()), None);
+        assert_eq!(peek_put_key(&put), Some(&b"key"[..]));
+        assert!((0..put.len() - 1).all(|cut| peek_put_key(&put[..cut]).is_none()));
+        assert_eq!(peek_put_key(&Command::Compact { revision: Revision(1) }.to_bytes()), None);
     }
 
     #[test]
@@ -697,7 +697,7 @@ mod tests {
             let bytes = command.to_bytes();
             assert_eq!(Command::from_bytes(&bytes), Ok(command.clone()));
             for n in 0..bytes.len() {
-                assert!(Command::from_bytes(&bytes.slice(..n)).is_err(), "{command:?} cut to {n}");
+                assert!(Command::from_bytes(&bytes.slice(..n)).is_err(), "{command:?} truncated to {n}");
             }
         }
     }
@@ -706,7 +706,7 @@ mod tests {
     fn transaction_nested_too_deep_is_malformed() {
         let mut bytes = vec![FORMAT, 2];
         for _ in 0..500_000 {
-            bytes.extend([0, 1, 3]); // no compare, one operation on success: a transaction
+            bytes.extend([0, 1, 3]); // no compares, one success operation: a nested transaction
         }
         assert!(Command::from_bytes(&Bytes::from(bytes)).is_err());
     }

@@ -12,18 +12,18 @@ pub enum Ordering {
     PerKey,
 }
 
-/// The configuration of a store, equal on all replicas. A store loaded from an image takes the image's configuration.
+/// The configuration of a store, identical on all replicas. A store loaded from stored state uses the stored configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
     /// How changes are ordered.
     pub ordering: Ordering,
-    /// How large the store may become.
+    /// The maximum size of the store.
     pub quota_bytes: u64,
-    /// How many operations a transaction may have in each of its lists.
+    /// The limit on the length of each list of a transaction.
     pub txn_ops_max: usize,
 }
 
-/// The quota where none is configured: 2 GiB.
+/// The default quota: 2 GiB.
 pub const QUOTA_BYTES: u64 = 2 << 30;
 
 impl Default for Config {

@@ -1,38 +1,38 @@
-//! Why a request is refused.
+//! The errors with which the store rejects a request.
 //!
-//! Clients of etcd's API compare the exact text and the gRPC code of an error, so both are part of what the store promises:
-//! [`KvError`] prints the text, [`KvError::grpc_code`] gives the number.
+//! etcd clients match on the exact text and gRPC code of an error, so both are part of the API: [`KvError`] displays the text, and
+//! [`KvError::grpc_code`] returns the code.
 
 use concur_core::wire_enum;
 
-/// Why a request was refused. It changed nothing.
+/// The reason a request was rejected. A rejected request changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum KvError {
-    /// A request without a key.
+    /// The request has no key.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// `ignore_value` or `ignore_lease` on a key that does not exist, or an operation of a transaction that asks for nothing.
+    /// `ignore_value` or `ignore_lease` was set for a missing key, or a transaction has an empty operation.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// `ignore_value` together with a value.
+    /// `ignore_value` was set together with a value.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// `ignore_lease` together with a lease.
+    /// `ignore_lease` was set together with a lease.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// More operations than a transaction may have.
+    /// The transaction exceeds the operation limit.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
-    /// A transaction that writes one key twice.
+    /// The transaction writes the same key twice.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
-    /// A sort order or target that does not exist.
+    /// The sort order or target is unknown.
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
-    /// A revision below the compacted one.
+    /// The revision is below the compacted revision.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    /// A revision that is not written yet.
+    /// The revision is above the current revision.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
     /// The quota is exceeded.
@@ -41,78 +41,78 @@ pub enum KvError {
     /// No lease has this id.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// A lease has this id already.
+    /// A lease with this id already exists.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
-    /// A time to live above the largest.
+    /// The TTL exceeds the maximum.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// A request above the size limit.
+    /// The request exceeds the size limit.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
-    /// The alarm for a corrupt member is armed.
+    /// The corruption alarm is active.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// What needs a global revision was asked of a namespace that is ordered per key.
+    /// The request needs a global revision, but the namespace is ordered per key.
     #[error(
-        "concur: this namespace is ordered per key and has no global revision; ask one that is ordered totally for history, revisions and compaction"
+        "concur: this namespace is ordered per key and has no global revision; use a totally ordered namespace for history, revisions and compaction"
     )]
     OrderedPerKey,
-    /// What only a namespace ordered per key has was asked of one that is ordered totally.
-    #[error("concur: this namespace is ordered totally; deleted keys are forgotten by compaction")]
+    /// The request needs per-key ordering, but the namespace is totally ordered.
+    #[error("concur: this namespace is totally ordered; use compaction to purge deleted keys")]
     OrderedTotally,
-    /// A transaction that writes was asked as a read.
+    /// A transaction that writes was sent as a read.
     #[error("concur: a transaction that writes cannot be served as a read")]
     NotReadOnly,
-    /// Bytes that are no request.
+    /// The request could not be decoded.
     #[error("concur: malformed request")]
     Malformed,
-    /// The user `root` is not there, without whom auth cannot be enabled.
+    /// Auth cannot be enabled because the `root` user does not exist.
     #[error("etcdserver: root user does not exist")]
     RootUserNotExist,
-    /// The user `root` has not the role `root`.
+    /// The `root` user does not have the `root` role.
     #[error("etcdserver: root user does not have root role")]
     RootRoleNotExist,
-    /// A user of that name is there.
+    /// A user with this name already exists.
     #[error("etcdserver: user name already exists")]
     UserExists,
-    /// A user without a name; or nobody says who asks, though that matters.
+    /// The user name is empty, or the request is anonymous while auth is enabled.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
     /// No user has this name.
     #[error("etcdserver: user name not found")]
     UserNotFound,
-    /// A role of that name is there.
+    /// A role with this name already exists.
     #[error("etcdserver: role name already exists")]
     RoleExists,
     /// No role has this name.
     #[error("etcdserver: role name not found")]
     RoleNotFound,
-    /// A role without a name.
+    /// The role name is empty.
     #[error("etcdserver: role name is empty")]
     RoleEmpty,
-    /// No such user, or another password.
+    /// The user does not exist, or the password is wrong.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     AuthFailed,
-    /// A grant of nothing.
+    /// The grant request has no permission in it.
     #[error("etcdserver: permission not given")]
     PermissionNotGiven,
     /// The account lacks the permission.
     #[error("etcdserver: permission denied")]
     PermissionDenied,
-    /// The user has not this role.
+    /// The user does not have this role.
     #[error("etcdserver: role is not granted to the user")]
     RoleNotGranted,
     /// The role has no permission on these keys.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
-    /// What needs auth was asked while it is off.
+    /// The request needs auth, which is disabled.
     #[error("etcdserver: authentication is not enabled")]
     AuthNotEnabled,
-    /// A change that would lock everybody out, or a permission on no range.
+    /// The change would lock out all users, or a permission has an invalid range.
     #[error("etcdserver: invalid auth management")]
     InvalidAuthManagement,
-    /// Who asks was read from users and roles that have changed since.
+    /// Users or roles have changed since the sender's account was resolved.
     #[error("etcdserver: revision of auth store is old")]
     AuthOldRevision,
     /// A password was given for a user who has none.
@@ -168,7 +168,7 @@ impl KvError {
         Self::NoPasswordUser,
     ];
 
-    /// The number of the gRPC status that goes with it.
+    /// The error's gRPC status code.
     pub fn grpc_code(self) -> i32 {
         const UNKNOWN: i32 = 2;
         const INVALID_ARGUMENT: i32 = 3;
@@ -216,7 +216,7 @@ impl KvError {
         }
     }
 
-    /// The text that clients compare.
+    /// The error text that clients match on.
     pub fn text(self) -> String {
         self.to_string()
     }

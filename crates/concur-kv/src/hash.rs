@@ -1,7 +1,7 @@
-//! A hash that is the same on every machine and in every release: part of what a digest means.
+//! A hash function that is stable across machines and releases, because digests depend on it.
 //!
-//! Digests of sets are sums of their members' hashes, so that they are kept up by adding and subtracting, in any order. It
-//! finds damage and disagreement, not forgery.
+//! The digest of a set is the sum of its members' hashes, so it can be updated incrementally and in any order. It detects corruption and
+//! divergence, not forgery.
 
 const K0: u64 = 0x9e37_79b9_7f4a_7c15;
 const K1: u64 = 0xd6e8_feb8_6659_fd93;
@@ -12,26 +12,26 @@ pub(crate) fn hash(bytes: &[u8]) -> u64 {
     let mut chunks = bytes.chunks_exact(16);
     for chunk in &mut chunks {
         let (low, high) = chunk.split_at(8);
-        state = fold(word(low) ^ state, word(high) ^ K1);
+        state = folded_multiply(read_word(low) ^ state, read_word(high) ^ K1);
     }
     let rest = chunks.remainder();
     let (low, high) = rest.split_at(rest.len().min(8));
-    fold(fold(word(low) ^ state, word(high) ^ K1) ^ bytes.len() as u64, K0)
+    folded_multiply(folded_multiply(read_word(low) ^ state, read_word(high) ^ K1) ^ bytes.len() as u64, K0)
 }
 
-/// Hashes two numbers. Nothing that is stored depends on this one.
+/// Hashes two numbers. No stored data depends on this function.
 pub(crate) fn hash_pair(a: u64, b: u64) -> u64 {
-    fold(fold(a ^ K0, b ^ K1), K0)
+    folded_multiply(folded_multiply(a ^ K0, b ^ K1), K0)
 }
 
-/// Up to eight bytes, little-endian.
+/// Reads up to eight bytes as a little-endian number.
 #[inline]
-fn word(bytes: &[u8]) -> u64 {
+fn read_word(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or_else(|| bytes.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)), |word| u64::from_le_bytes(*word))
 }
 
-// Never 0 on one side, as a zero would swallow the other.
-fn fold(a: u64, b: u64) -> u64 {
+// Neither factor may be 0, which would erase the other.
+fn folded_multiply(a: u64, b: u64) -> u64 {
     let product = u128::from(a | u64::from(a == 0)) * u128::from(b | u64::from(b == 0));
     (product as u64) ^ (product >> 64) as u64
 }
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_never_changes() {
+    fn hash_is_stable() {
         assert_eq!(hash(b""), 0xd79b_0957_4bb4_eca3);
     }
 }

@@ -1,11 +1,11 @@
-//! The state of a command that is [applied in slices](crate::incremental).
+//! The state of a command that is [applied in slices](crate::incremental_apply).
 
 use crate::LeaseId;
 use crate::command::{Command, DeleteRange, DueLease, Op};
 use crate::reply::{DeleteReply, OpReply};
 use std::collections::{VecDeque, btree_set};
 
-/// A command that is partly applied.
+/// A partially applied command.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) command: Command,
@@ -20,10 +20,10 @@ pub(crate) struct Job {
 #[derive(Debug)]
 pub(crate) enum Step {
     Op(Op),
-    /// The rest of a range, and the reply so far.
+    /// The remainder of a range, and the reply so far.
     DeleteRange(DeleteRange, DeleteReply),
-    /// Ends a lease if it is due at this logged time.
+    /// Revokes a lease if it is due at this logged time.
     Expire(DueLease, u64),
-    /// The remaining keys of a lease that has ended.
+    /// The remaining keys of a revoked lease.
     DeleteLeaseKeys(btree_set::IntoIter<Box<[u8]>>),
 }

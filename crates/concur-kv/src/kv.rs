@@ -1,8 +1,7 @@
-//! The store as a whole: it applies commands and returns replies.
+//! `Kv`, the top-level store: it applies commands and serves queries.
 
-use crate::auth::{Asker, Auth, AuthStatus};
+use crate::auth::{Account, Auth, AuthStatus};
 use crate::budget::{Budget, Oversized};
-use crate::check::{check, check_query};
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
 use crate::job::Job;
 use crate::lease::Leases;
@@ -10,11 +9,12 @@ use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
 use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
 use crate::store::Store;
 use crate::stored_index::IndexWriter;
-use crate::{Config, KeyValue, KvError, LeaseId, Ordering, compact};
+use crate::validation::{check, check_query};
+use crate::{Config, KeyValue, KvError, LeaseId, Ordering, compaction};
 use concur_core::{Change, Corrupt, ReplyNeeds};
 use std::collections::BTreeSet;
 
-/// What a key without a value adds to the size of an answer, beside its bytes.
+/// The overhead that a key without a value adds to the size of a response.
 pub(crate) const KEY_OVERHEAD_BYTES: usize = RECORD_OVERHEAD_BYTES as usize;
 
 /// The replicated key-value store.
@@ -25,20 +25,20 @@ pub struct Kv {
     pub(crate) leases: Leases,
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) auth: Auth,
-    /// Whether the durable image's summary is behind.
+    /// Whether the summary has changed since it was last stored.
     pub(crate) meta_dirty: bool,
-    /// `None` until the store has looked at its stored index.
+    /// `None` until the store has inspected its stored index.
     pub(crate) index_writer: Option<IndexWriter>,
     /// See [`Kv::started_from_index`].
-    pub(crate) from_index: Result<bool, Corrupt>,
-    /// The command that is being applied in slices, and what its reply needs.
+    pub(crate) index_outcome: Result<bool, Corrupt>,
+    /// The command that is being applied in slices, with its response budget and reply requirements.
     pub(crate) job: Option<Box<(Job, Budget, ReplyNeeds)>>,
-    /// Changes of the durable image that precede those in `store.dirty`.
+    /// Encoded changes to the stored state. They precede those in `store.dirty`.
     pub(crate) encoded_changes: Vec<Change>,
 }
 
 impl Kv {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new(config: Config) -> Self {
         let (store, leases, auth) = (Store::new(config.ordering), Leases::default(), Auth::default());
         Self {
@@ -49,35 +49,35 @@ impl Kv {
             auth,
             meta_dirty: true,
             index_writer: None,
-            from_index: Ok(false),
+            index_outcome: Ok(false),
             job: None,
             encoded_changes: Vec::new(),
         }
     }
 
-    /// What it was made with, as changed since.
+    /// The current configuration.
     pub fn config(&self) -> Config {
         self.config
     }
 
-    /// The current revision; 0 if ordered per key.
+    /// The current revision; 0 with per-key ordering.
     pub fn revision(&self) -> Revision {
         self.store.revision
     }
 
-    /// The oldest revision that can be read; 0 or less if nothing was compacted.
+    /// The oldest readable revision; 0 or less if nothing was compacted.
     pub fn compacted(&self) -> Revision {
         self.store.compacted
     }
 
     /// Whether a compaction has versions left to remove. Each command removes some.
     pub fn is_compacting(&self) -> bool {
-        self.store.cursor.is_some()
+        self.store.compaction_cursor.is_some()
     }
 
-    /// How many bytes of keys and values are in memory beside the index, as the quota counts them.
+    /// The size of the records cached in memory, excluding the index, as the quota counts them.
     pub fn cached_bytes(&self) -> usize {
-        self.store.values.held_bytes
+        self.store.values.cached_bytes
     }
 
     /// Applies a command at a logged time. The reply has no size limit; [`StateMachine::apply`](concur_core::StateMachine::apply) has one.
@@ -86,49 +86,49 @@ impl Kv {
     }
 
     pub(crate) fn execute_within(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Reply {
-        let reply = self.begin_command(command).and_then(|command| self.run(command, time_ms, budget));
-        self.end_command(matches!(command.apart().1, Command::Read(_)));
+        let reply = self.begin_command(command).and_then(|command| self.dispatch(command, time_ms, budget));
+        self.end_command(matches!(command.split_account().1, Command::Read(_)));
         reply.unwrap_or_else(Reply::Refused)
     }
 
-    /// Checks a command, and returns it without its account.
+    /// Validates, authorises and admits a command. Returns it without its account.
     pub(crate) fn begin_command<'c>(&mut self, command: &'c Command) -> Result<&'c Command, KvError> {
-        let (asker, command) = command.apart();
+        let (account, command) = command.split_account();
         self.store.begin();
         check(command, self.config.txn_ops_max)?;
         if self.auth.is_enabled() {
-            self.authorise(asker, command)?;
+            self.authorise(account, command)?;
         }
-        self.admit(command)?;
+        self.check_admission(command)?;
         Ok(command)
     }
 
     pub(crate) fn end_command(&mut self, is_read: bool) {
         self.store.commit();
-        // Decided reads commute with each other, so they leave no trace.
+        // Replicated reads commute with each other, so they must not change the state.
         if !is_read {
-            self.compact_on(compact::A_COMMAND);
+            self.continue_compaction(compaction::CHANGES_PER_COMMAND);
         }
         if self.store.ordering == Ordering::Total && !self.store.written.is_empty() {
             self.meta_dirty = true;
         }
     }
 
-    pub(crate) fn run(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Result<Reply, KvError> {
+    pub(crate) fn dispatch(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Result<Reply, KvError> {
         Ok(match command {
             Command::Put(put) => Reply::Put(self.put(put, budget)?),
             Command::DeleteRange(delete) => Reply::DeleteRange(self.delete_range(delete, budget)),
             Command::Txn(txn) => Reply::Txn(self.txn(txn, budget)?),
             Command::Compact { revision } => Reply::Done { revision: self.compact(*revision)? },
-            Command::LeaseGrant { id, ttl_s } => self.lease_grant(*id, *ttl_s, time_ms)?,
-            Command::LeaseRevoke { id } => Reply::Done { revision: self.lease_revoke(*id)? },
-            Command::LeaseRenew { ids } => self.lease_renew(ids, time_ms),
-            Command::LeaseExpire { leases } => self.lease_expire(leases, time_ms),
-            Command::LeaseGrace { by_ms } => self.lease_grace(*by_ms),
-            Command::AlarmArm { alarm } => self.alarm_set(*alarm, true),
-            Command::AlarmDisarm { alarm } => self.alarm_set(*alarm, false),
+            Command::LeaseGrant { id, ttl_s } => self.grant_lease(*id, *ttl_s, time_ms)?,
+            Command::LeaseRevoke { id } => Reply::Done { revision: self.revoke_lease(*id)? },
+            Command::LeaseRenew { ids } => self.renew_leases(ids, time_ms),
+            Command::LeaseExpire { leases } => self.expire_leases(leases, time_ms),
+            Command::LeaseGrace { by_ms } => self.pause_lease_clock(*by_ms),
+            Command::AlarmArm { alarm } => self.set_alarm(*alarm, true),
+            Command::AlarmDisarm { alarm } => self.set_alarm(*alarm, false),
             Command::SetQuota { quota_bytes } => self.set_quota(*quota_bytes),
-            Command::Forget => Reply::Done { revision: self.forget_deleted()? },
+            Command::Forget => Reply::Done { revision: self.purge_tombstones()? },
             Command::Read(query) => Reply::Read(self.try_answer(query, budget).unwrap_or_else(Answer::Refused)),
             Command::Auth(command) => {
                 self.auth.execute(command)?;
@@ -138,25 +138,26 @@ impl Kv {
         })
     }
 
-    /// Answers a query from the present state, for the node itself: no permission is checked.
+    /// Serves a query from the current state without checking permissions, for the node's own use.
     pub fn answer(&self, query: &Query) -> Answer {
         self.try_answer(query, &mut Budget::unlimited()).unwrap_or_else(Answer::Refused)
     }
 
-    /// Answers a query from the present state, if the account has the permission.
-    pub fn answer_as(&self, asker: &Asker, query: &Query) -> Answer {
-        let verdict = if self.auth.is_enabled() { self.authorise_query(asker, query) } else { Ok(()) };
-        verdict.map_or_else(Answer::Refused, |()| self.answer(query))
+    /// Serves a query from the current state, if the account has the permission.
+    pub fn answer_as(&self, account: &Account, query: &Query) -> Answer {
+        let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
+        result.map_or_else(Answer::Refused, |()| self.answer(query))
     }
 
-    /// Like [`answer_as`](Self::answer_as), but builds no answer above `bytes_max`.
+    /// Like [`answer_as`](Self::answer_as), but limits the response to `bytes_max`.
     ///
     /// # Errors
-    /// If the answer would be larger.
-    pub fn answer_within(&self, asker: &Asker, query: &Query, bytes_max: usize) -> Result<Answer, Oversized> {
+    ///
+    /// If the response would exceed the limit.
+    pub fn answer_within(&self, account: &Account, query: &Query, bytes_max: usize) -> Result<Answer, Oversized> {
         let mut budget = Budget::new(bytes_max);
-        let verdict = if self.auth.is_enabled() { self.authorise_query(asker, query) } else { Ok(()) };
-        let answer = verdict.and_then(|()| self.try_answer(query, &mut budget)).unwrap_or_else(Answer::Refused);
+        let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
+        let answer = result.and_then(|()| self.try_answer(query, &mut budget)).unwrap_or_else(Answer::Refused);
         if budget.is_exceeded() { Err(Oversized::read_only(self.revision())) } else { Ok(answer) }
     }
 
@@ -189,7 +190,7 @@ impl Kv {
         })
     }
 
-    /// Whether auth is on.
+    /// Whether auth is enabled, and the auth revision.
     pub fn auth_status(&self) -> AuthStatus {
         AuthStatus { revision: self.revision(), enabled: self.auth.is_enabled(), auth_revision: self.auth.revision() }
     }
@@ -208,26 +209,27 @@ impl Kv {
     }
 
     fn put(&mut self, put: &Put, budget: &mut Budget) -> Result<PutReply, KvError> {
-        self.check_put_in_state(put)?;
-        Ok(self.put_checked(put, budget))
+        self.check_put_preconditions(put)?;
+        Ok(self.apply_put(put, budget))
     }
 
-    // A transaction may delete a range and then put one of its keys with `ignore_value`. The value to keep is gone by then, so the key gets
+    // A transaction may delete a range and then put one of its keys with `ignore_value`. The old value is deleted by then, so the key gets
     // an empty one.
-    pub(crate) fn put_checked(&mut self, put: &Put, budget: &mut Budget) -> PutReply {
+    pub(crate) fn apply_put(&mut self, put: &Put, budget: &mut Budget) -> PutReply {
         let returns_previous = put.prev_kv && budget.charge_records(self.store.live(&put.key).into_iter());
-        let before = if put.ignore_value || put.ignore_lease || returns_previous { self.store.live_record(&put.key) } else { None };
-        let kept = before.as_ref().map(Record::view);
-        let value = if put.ignore_value { kept.map_or(&[][..], |view| view.value) } else { &put.value };
-        let lease = if put.ignore_lease { kept.map_or(LeaseId::NONE, |view| view.lease) } else { put.lease };
-        let lease_before = self.store.write(&put.key, Some((value, lease)));
-        self.leases.attach(&put.key, lease_before, lease);
-        let prev_kv = before.filter(|_| returns_previous).map(|record| record.key_value());
-        PutReply { revision: self.written_at(), prev_kv }
+        let previous_record =
+            if put.ignore_value || put.ignore_lease || returns_previous { self.store.live_record(&put.key) } else { None };
+        let previous = previous_record.as_ref().map(Record::view);
+        let value = if put.ignore_value { previous.map_or(&[][..], |view| view.value) } else { &put.value };
+        let lease = if put.ignore_lease { previous.map_or(LeaseId::NONE, |view| view.lease) } else { put.lease };
+        let previous_lease = self.store.write(&put.key, Some((value, lease)));
+        self.leases.attach(&put.key, previous_lease, lease);
+        let prev_kv = previous_record.filter(|_| returns_previous).map(|record| record.key_value());
+        PutReply { revision: self.write_revision(), prev_kv }
     }
 
-    /// Checks what a put needs of the state, before anything of a transaction is applied.
-    pub(crate) fn check_put_in_state(&self, put: &Put) -> Result<(), KvError> {
+    /// Checks a put against the state. A transaction calls this before it applies any operation.
+    pub(crate) fn check_put_preconditions(&self, put: &Put) -> Result<(), KvError> {
         if put.lease != LeaseId::NONE && !self.leases.exists(put.lease) {
             return Err(KvError::LeaseNotFound);
         }
@@ -240,10 +242,10 @@ impl Kv {
     pub(crate) fn delete_range(&mut self, delete: &DeleteRange, budget: &mut Budget) -> DeleteReply {
         let prev_kvs = self.previous_values(delete, budget);
         let deleted = self.delete_keys(delete, usize::MAX).len() as u64;
-        DeleteReply { revision: self.store.seen(), deleted, prev_kvs }
+        DeleteReply { revision: self.store.visible_revision(), deleted, prev_kvs }
     }
 
-    /// What a delete is about to remove, if it asks for that and the budget allows it.
+    /// The values that a delete is about to remove, if it requests them and they fit the budget.
     pub(crate) fn previous_values(&self, delete: &DeleteRange, budget: &mut Budget) -> Vec<KeyValue> {
         let found = || self.store.range(&delete.key, &delete.range_end, None);
         if !delete.prev_kv || !budget.charge_records(found().map(|(_, version)| version)) {
@@ -263,32 +265,32 @@ impl Kv {
         keys
     }
 
-    /// The revision of the write just made.
-    fn written_at(&self) -> Revision {
+    /// The revision of the most recent write.
+    fn write_revision(&self) -> Revision {
         match self.store.ordering {
-            Ordering::Total => self.store.seen(),
+            Ordering::Total => self.store.visible_revision(),
             Ordering::PerKey => self.store.written.last().map_or(Revision(0), Record::revision),
         }
     }
 
-    /// Refuses a command that an alarm or the quota forbids.
-    fn admit(&mut self, command: &Command) -> Result<(), KvError> {
+    /// Rejects a command that an alarm or the quota forbids.
+    fn check_admission(&mut self, command: &Command) -> Result<(), KvError> {
         let alarms = matches!(command, Command::AlarmArm { .. } | Command::AlarmDisarm { .. } | Command::Read(_) | Command::Auth(_));
         if !alarms && self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(KvError::Corrupt);
         }
         match self.cost_bytes(command) {
             0 => Ok(()),
-            cost_bytes => self.admit_bytes(cost_bytes),
+            cost_bytes => self.check_quota(cost_bytes),
         }
     }
 
-    /// What a put takes at most.
-    pub(crate) fn put_bytes(put: &Put) -> u64 {
+    /// The estimated size of a put, for the quota check.
+    pub(crate) fn put_cost_bytes(put: &Put) -> u64 {
         (put.key.len() + put.value.len()) as u64 + RECORD_OVERHEAD_BYTES
     }
 }
 
-fn names<'a, T>(all: impl Iterator<Item = (&'a str, T)>) -> Vec<String> {
-    all.map(|(name, _)| name.to_owned()).collect()
+fn names<'a, T>(entries: impl Iterator<Item = (&'a str, T)>) -> Vec<String> {
+    entries.map(|(name, _)| name.to_owned()).collect()
 }

@@ -1,20 +1,20 @@
-//! Leases: keys that are deleted when nobody renews them.
+//! Leases, whose keys are deleted unless the lease is renewed in time.
 //!
-//! A lease has a time to live, and a deadline by the leases' clock, which only group time advances ([`StateMachine::elapse`]). No member's
-//! clock matters. While the group cannot decide, nobody could renew a lease, and the leases' clock stands still. Renewing is a command, so
-//! it works through any member and survives a change of leader.
+//! A lease has a time to live (TTL) and a deadline on the *lease clock*. Only group time advances that clock ([`StateMachine::elapse`]), so
+//! no member's wall clock matters. While the group cannot commit, renewal is impossible and the lease clock is paused. Renewal is a
+//! command, so it works through any member and survives a leader change.
 //!
 //! Expiry takes two steps. A node finds the leases that are due ([`Kv::expired`]) and proposes
-//! [`Command::LeaseExpire`](crate::Command::LeaseExpire) with the number of renewals that it saw. The command revokes only the leases that
-//! are still due when it is applied and have not been renewed since.
+//! [`Command::LeaseExpire`](crate::Command::LeaseExpire) with the renewal counts that it saw. The command revokes only the leases that are
+//! still due when it is applied and have not been renewed since.
 //!
-//! If some member's program does not know group time, deadlines are in *logged* time, by the proposers' wall clocks. Then a new leader
-//! proposes [`Command::LeaseGrace`](crate::Command::LeaseGrace) after a time without a leader, which stops the leases' clock for that long.
-//! When the group begins to agree on time, every lease gets its whole time to live again.
+//! If a member runs a release without group time, deadlines are in *logged* time, which comes from the proposers' wall clocks. A new leader
+//! then proposes [`Command::LeaseGrace`](crate::Command::LeaseGrace) to pause the lease clock for the leaderless interval. When the group
+//! switches to group time, every lease gets its full TTL again.
 //!
-//! A lease that is due cannot be renewed, even before it is revoked, because its holder must already have given up.
+//! A lease that is due cannot be renewed, even before it is revoked, because its holder must already treat it as lost.
 //!
-//! Not here: which node proposes an expiry and how often, and the smallest time to live; [`ttl_least_s`] recommends one.
+//! Not here: which node proposes an expiry and how often, and enforcing the minimum TTL; [`ttl_min_s`] recommends one.
 
 use crate::command::DueLease;
 use crate::reply::{LeaseAnswer, Reply};
@@ -22,14 +22,14 @@ use crate::{Kv, KvError, LeaseId, Revision};
 use bytes::Bytes;
 #[cfg(doc)]
 use concur_core::StateMachine;
-use concur_core::{ELAPSED_MS_AHEAD, wire_struct};
+use concur_core::{DEADLINE_ALLOWANCE_MS, wire_struct};
 use std::collections::{BTreeMap, BTreeSet, btree_set};
 
-/// What a lease counts towards the quota.
+/// The size of a lease, as the quota counts it.
 pub(crate) const LEASE_BYTES: u64 = 128;
 
-/// The smallest time to live that a cluster can keep, in seconds: one and a half election timeouts, rounded up.
-pub fn ttl_least_s(election_timeout_ms: u64) -> i64 {
+/// The minimum TTL that a cluster can honour, in seconds: 1.5 election timeouts, rounded up.
+pub fn ttl_min_s(election_timeout_ms: u64) -> i64 {
     (election_timeout_ms.saturating_mul(3).div_ceil(2)).div_ceil(1000).max(1) as i64
 }
 
@@ -37,34 +37,33 @@ pub fn ttl_least_s(election_timeout_ms: u64) -> i64 {
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     pub(crate) by_id: BTreeMap<LeaseId, Lease>,
-    /// By deadline.
-    due: BTreeSet<(u64, LeaseId)>,
-    /// How far the leases' clock lags logged time, if the group does not agree on time.
+    by_deadline: BTreeSet<(u64, LeaseId)>,
+    /// How far the lease clock lags logged time. Used only without group time.
     pub(crate) paused_ms: u64,
-    /// The leases' clock, if the group agrees on time.
-    pub(crate) agreed_ms: Option<u64>,
-    /// What a new deadline gets on top of its time to live, if that is more than [`ELAPSED_MS_AHEAD`].
+    /// The lease clock, if the group uses group time.
+    pub(crate) group_time_ms: Option<u64>,
+    /// The allowance added to new deadlines, if it exceeds [`DEADLINE_ALLOWANCE_MS`].
     pub(crate) raised_allowance_ms: Option<u64>,
-    /// The leases that the durable image lacks or has in an old version.
+    /// The leases whose changes are not yet in the stored state.
     pub(crate) dirty: BTreeSet<LeaseId>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Lease {
-    pub(crate) terms: Terms,
+    pub(crate) terms: LeaseTerms,
     keys: BTreeSet<Box<[u8]>>,
 }
 
-/// The part of a lease that the durable image holds; its keys follow from their versions.
+/// The stored fields of a lease. Its keys are derived from their versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct LeaseTerms {
     pub(crate) ttl_s: i64,
-    /// By the leases' clock.
+    /// The deadline on the lease clock.
     pub(crate) deadline_ms: u64,
     pub(crate) renewals: u64,
 }
 
-wire_struct!(Terms { ttl_s, deadline_ms, renewals });
+wire_struct!(LeaseTerms { ttl_s, deadline_ms, renewals });
 
 impl Leases {
     pub(crate) fn len(&self) -> usize {
@@ -76,11 +75,11 @@ impl Leases {
     }
 
     pub(crate) fn allowance_ms(&self) -> u64 {
-        self.raised_allowance_ms.unwrap_or(ELAPSED_MS_AHEAD)
+        self.raised_allowance_ms.unwrap_or(DEADLINE_ALLOWANCE_MS)
     }
 
     pub(crate) fn set_allowance_ms(&mut self, allowance_ms: u64) {
-        self.raised_allowance_ms = Some(allowance_ms).filter(|&ms| ms > ELAPSED_MS_AHEAD);
+        self.raised_allowance_ms = Some(allowance_ms).filter(|&ms| ms > DEADLINE_ALLOWANCE_MS);
     }
 
     pub(crate) fn key_count(&self, id: LeaseId) -> usize {
@@ -98,7 +97,7 @@ impl Leases {
         Ok(self.remove(id).ok_or(KvError::LeaseNotFound)?.keys.into_iter())
     }
 
-    /// Moves a key from one lease to another, either of which may be none.
+    /// Moves a key from one lease to another. Either may be [`LeaseId::NONE`].
     pub(crate) fn attach(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
         if from == to {
             return;
@@ -111,36 +110,36 @@ impl Leases {
         }
     }
 
-    pub(crate) fn insert(&mut self, id: LeaseId, terms: Terms) {
-        self.due.insert((terms.deadline_ms, id));
+    pub(crate) fn insert(&mut self, id: LeaseId, terms: LeaseTerms) {
+        self.by_deadline.insert((terms.deadline_ms, id));
         self.by_id.insert(id, Lease { terms, keys: BTreeSet::new() });
     }
 
     fn remove(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.by_id.remove(&id)?;
-        self.due.remove(&(lease.terms.deadline_ms, id));
+        self.by_deadline.remove(&(lease.terms.deadline_ms, id));
         self.dirty.insert(id);
         Some(lease)
     }
 
-    /// The leases' clock at a logged time.
+    /// The lease clock at a logged time.
     fn clock_ms(&self, time_ms: u64) -> u64 {
-        self.agreed_ms.unwrap_or_else(|| time_ms.saturating_sub(self.paused_ms))
+        self.group_time_ms.unwrap_or_else(|| time_ms.saturating_sub(self.paused_ms))
     }
 
-    /// When a lease is due that is granted or renewed at a logged time.
+    /// The deadline of a lease that is granted or renewed at a logged time.
     fn deadline_ms(&self, time_ms: u64, ttl_s: i64) -> u64 {
-        let ahead_ms = if self.agreed_ms.is_some() { self.allowance_ms() } else { 0 };
-        deadline_ms(self.clock_ms(time_ms), ttl_s).saturating_add(ahead_ms)
+        let allowance_ms = if self.group_time_ms.is_some() { self.allowance_ms() } else { 0 };
+        deadline_ms(self.clock_ms(time_ms), ttl_s).saturating_add(allowance_ms)
     }
 
-    /// The group begins to agree on time. Nobody knows how much of it has passed for the existing leases, so they start again.
-    fn agree_on_time(&mut self) {
-        self.agreed_ms = Some(0);
-        self.due.clear();
+    /// Switches the lease clock to group time. The age of existing leases in group time is unknown, so their TTLs restart.
+    fn switch_to_group_time(&mut self) {
+        self.group_time_ms = Some(0);
+        self.by_deadline.clear();
         for (&id, Lease { terms, .. }) in &mut self.by_id {
-            terms.deadline_ms = deadline_ms(ELAPSED_MS_AHEAD, terms.ttl_s);
-            self.due.insert((terms.deadline_ms, id));
+            terms.deadline_ms = deadline_ms(DEADLINE_ALLOWANCE_MS, terms.ttl_s);
+            self.by_deadline.insert((terms.deadline_ms, id));
             self.dirty.insert(id);
         }
     }
@@ -152,25 +151,25 @@ impl Leases {
         if terms.is_due(clock_ms) {
             return None;
         }
-        self.due.remove(&(terms.deadline_ms, id));
+        self.by_deadline.remove(&(terms.deadline_ms, id));
         // A proposer whose clock is behind never shortens a lease.
         terms.deadline_ms = terms.deadline_ms.max(deadline_ms);
-        // The count is only compared for equality, and an image may hold any.
+        // The count is only compared for equality, and the stored state may hold any value.
         terms.renewals = terms.renewals.wrapping_add(1);
-        self.due.insert((terms.deadline_ms, id));
+        self.by_deadline.insert((terms.deadline_ms, id));
         self.dirty.insert(id);
         Some(terms.ttl_s)
     }
 }
 
 impl Lease {
-    /// The keys attached to it, in order.
+    /// The attached keys, in order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(|key| &key[..])
     }
 }
 
-impl Terms {
+impl LeaseTerms {
     fn is_due(&self, clock_ms: u64) -> bool {
         self.deadline_ms <= clock_ms
     }
@@ -181,33 +180,33 @@ fn deadline_ms(clock_ms: u64, ttl_s: i64) -> u64 {
 }
 
 impl Kv {
-    /// The group agrees that `by_ms` have passed. The first call means that it agrees on time from now on.
+    /// Advances group time by `by_ms`. The first call switches the lease clock to group time.
     pub fn elapse(&mut self, by_ms: u64) {
-        if self.leases.agreed_ms.is_none() {
-            self.leases.agree_on_time();
+        if self.leases.group_time_ms.is_none() {
+            self.leases.switch_to_group_time();
         }
-        self.leases.agreed_ms = self.leases.agreed_ms.map(|ms| ms.saturating_add(by_ms));
+        self.leases.group_time_ms = self.leases.group_time_ms.map(|ms| ms.saturating_add(by_ms));
         self.meta_dirty = true;
     }
 
-    /// Whether leases expire by group time and not by wall clocks.
-    pub fn agrees_on_time(&self) -> bool {
-        self.leases.agreed_ms.is_some()
+    /// Whether leases expire by group time rather than by wall clocks.
+    pub fn uses_group_time(&self) -> bool {
+        self.leases.group_time_ms.is_some()
     }
 
-    /// The leases that are due, by a wall clock or by group time, the longest due first; propose to expire them.
+    /// The leases that are due by wall clock or group time, earliest deadline first. The caller proposes their expiry.
     pub fn expired(&self, now_ms: u64, leases_max: usize) -> Vec<DueLease> {
         let clock_ms = self.leases.clock_ms(now_ms);
-        let due = self.leases.due.iter().take_while(|(deadline_ms, _)| *deadline_ms <= clock_ms);
+        let due = self.leases.by_deadline.iter().take_while(|(deadline_ms, _)| *deadline_ms <= clock_ms);
         due.take(leases_max).map(|&(_, id)| DueLease { id, renewals: self.leases.by_id[&id].terms.renewals }).collect()
     }
 
-    /// When the next lease is due, in logged time; `None` if the group agrees on time.
+    /// The next lease deadline in logged time; `None` if there is no lease or the group uses group time.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        if self.agrees_on_time() {
+        if self.uses_group_time() {
             return None;
         }
-        self.leases.due.first().map(|(deadline_ms, _)| deadline_ms.saturating_add(self.leases.paused_ms))
+        self.leases.by_deadline.first().map(|(deadline_ms, _)| deadline_ms.saturating_add(self.leases.paused_ms))
     }
 
     /// Whether a lease exists.
@@ -215,60 +214,60 @@ impl Kv {
         self.leases.exists(id)
     }
 
-    /// All leases, those due first in front.
+    /// All lease ids, earliest deadline first.
     pub fn lease_ids(&self) -> Vec<LeaseId> {
-        self.leases.due.iter().map(|&(_, id)| id).collect()
+        self.leases.by_deadline.iter().map(|&(_, id)| id).collect()
     }
 
-    /// How long a lease has to live at a time.
+    /// The remaining TTL of a lease at `now_ms`.
     pub fn lease_time_to_live(&self, id: LeaseId, keys: bool, now_ms: u64) -> LeaseAnswer {
         let revision = self.revision();
         let clock_ms = self.leases.clock_ms(now_ms);
         let Some(lease) = self.leases.by_id.get(&id).filter(|lease| !lease.terms.is_due(clock_ms)) else {
             return LeaseAnswer { revision, id, ttl_s: -1, ..LeaseAnswer::default() };
         };
-        // The allowance on top of the time to live is not reported.
+        // The allowance on top of the TTL is not reported.
         let ttl_s = i64::try_from((lease.terms.deadline_ms - clock_ms) / 1000).unwrap_or(i64::MAX).min(lease.terms.ttl_s);
         let keys = lease.keys.iter().filter(|_| keys).map(|key| Bytes::copy_from_slice(key)).collect();
         LeaseAnswer { revision, id, ttl_s, granted_ttl_s: lease.terms.ttl_s, keys }
     }
 
-    pub(crate) fn lease_grant(&mut self, id: LeaseId, ttl_s: i64, time_ms: u64) -> Result<Reply, KvError> {
+    pub(crate) fn grant_lease(&mut self, id: LeaseId, ttl_s: i64, time_ms: u64) -> Result<Reply, KvError> {
         if self.leases.exists(id) {
             return Err(KvError::LeaseExists);
         }
         let ttl_s = ttl_s.max(1);
-        let terms = Terms { ttl_s, deadline_ms: self.leases.deadline_ms(time_ms, ttl_s), renewals: 0 };
+        let terms = LeaseTerms { ttl_s, deadline_ms: self.leases.deadline_ms(time_ms, ttl_s), renewals: 0 };
         self.leases.insert(id, terms);
         self.leases.dirty.insert(id);
         Ok(Reply::LeaseGranted { revision: self.revision(), id, ttl_s })
     }
 
-    /// Ends a lease and deletes its keys, in order, in one revision.
-    pub(crate) fn lease_revoke(&mut self, id: LeaseId) -> Result<Revision, KvError> {
+    /// Revokes a lease and deletes its keys, in key order and in one revision.
+    pub(crate) fn revoke_lease(&mut self, id: LeaseId) -> Result<Revision, KvError> {
         for key in self.leases.take_keys(id)? {
             self.store.write(&key, None);
         }
         Ok(self.store.commit())
     }
 
-    pub(crate) fn lease_renew(&mut self, ids: &[LeaseId], time_ms: u64) -> Reply {
+    pub(crate) fn renew_leases(&mut self, ids: &[LeaseId], time_ms: u64) -> Reply {
         let ttls_s = ids.iter().map(|&id| self.leases.renew(id, time_ms).unwrap_or(0)).collect();
         Reply::LeasesRenewed { revision: self.revision(), ttls_s }
     }
 
-    pub(crate) fn lease_expire(&mut self, leases: &[DueLease], time_ms: u64) -> Reply {
+    pub(crate) fn expire_leases(&mut self, leases: &[DueLease], time_ms: u64) -> Reply {
         let mut ids = Vec::new();
         for &due in leases {
-            if self.leases.is_still_due(due, time_ms) && self.lease_revoke(due.id).is_ok() {
+            if self.leases.is_still_due(due, time_ms) && self.revoke_lease(due.id).is_ok() {
                 ids.push(due.id);
             }
         }
         Reply::LeasesExpired { revision: self.revision(), ids }
     }
 
-    /// Has no effect if the group agrees on time: then it was proposed before that began.
-    pub(crate) fn lease_grace(&mut self, by_ms: u64) -> Reply {
+    /// Has no effect under group time, where the command can only have been proposed before the switch.
+    pub(crate) fn pause_lease_clock(&mut self, by_ms: u64) -> Reply {
         self.leases.paused_ms = self.leases.paused_ms.saturating_add(by_ms);
         self.meta_dirty = true;
         Reply::Done { revision: self.revision() }

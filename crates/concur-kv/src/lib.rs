@@ -1,10 +1,9 @@
 //! The replicated key-value store: revisions, transactions, leases, and history for watches, with the semantics of etcd v3.
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! Internal: only the items that public crates such as `concur` re-export are stable.
 //!
-//! [`Kv`] is a state machine without I/O. It applies a [`Command`] at a logged time and returns a [`Reply`]; it answers a [`Query`] from
-//! its present state. Replicas that apply the same commands in the same order have the same state, down to the bytes of their durable
-//! images.
+//! [`Kv`] is a state machine without I/O. It applies a [`Command`] at a logged time and returns a [`Reply`]; it serves a [`Query`] from its
+//! current state. Replicas that apply the same commands in the same order have byte-identical stored state.
 //!
 //! ```
 //! use concur_kv::{Command, Config, Kv, Put, RangeQuery, Reply, Revision};
@@ -19,69 +18,69 @@
 //! # Ok::<(), concur_kv::KvError>(())
 //! ```
 //!
-//! A namespace has a total order, in which each write takes the next revision, or an order per key ([`Ordering::PerKey`]): each key counts
-//! its own changes, writes to different keys do not conflict, and there is no history.
+//! A namespace has either total ordering, in which each write takes the next revision, or per-key ordering ([`Ordering::PerKey`]), in which
+//! each key counts its own changes, writes to different keys do not conflict, and there is no history.
 //!
-//! Keys are in memory. Values are too, until the store is told where its image is stored ([`concur_core::StateMachine::stored_in`]); from
-//! then on it keeps the latest, and reads the others from there. A large store also keeps an index there, to start without reading
-//! its values ([`concur_core::StateMachine::resume`]).
+//! Keys are always in memory. Values are too, until the store is attached to its stored state ([`concur_core::StateMachine::stored_in`]);
+//! from then on it caches the latest values and reads the others from the engine. A large store also stores its index there, so that it can
+//! start without reading its values ([`concur_core::StateMachine::startup`]).
 //!
-//! Users and roles are part of the state, like keys ([`Auth`]). A command carries the account that sent it, and the store checks its
-//! permissions when it applies the command.
+//! Users and roles are part of the replicated state ([`Auth`]). A command carries its sender's account, and the store checks permissions
+//! when it applies the command.
 //!
-//! Not here: passwords and tokens, the watch hub, when to propose an expiry or a compaction, the size limit of a request, and anything
-//! that knows gRPC beyond the numbers of its status codes.
+//! Not here: passwords and tokens, the watch hub, when to propose an expiry or a compaction, the request size limit, and gRPC apart from
+//! its status codes.
 
 mod auth;
 mod budget;
-mod bump;
-mod check;
 mod command;
-mod compact;
+mod compaction;
 mod config;
 mod error;
 mod footprint;
 mod hash;
-mod image;
-mod image_key;
-mod incremental;
+mod history;
+mod incremental_apply;
 mod index;
 mod job;
 mod kv;
 mod lease;
-mod load;
-mod machine;
 mod outline;
 mod portable;
 mod quota;
 mod range;
-mod receive;
 mod record;
 mod reply;
-mod resume;
 mod retention;
-mod scan;
+mod revision_bump;
+mod snapshot_loader;
+mod startup;
+mod startup_scan;
+mod state_key;
+mod state_machine;
 mod store;
+mod store_builder;
 mod stored_index;
+mod stored_state;
 mod txn;
+mod validation;
 mod values;
-mod watch;
 
 pub use auth::*;
 pub use budget::{ANSWER_BYTES_MAX, Oversized};
-pub use bump::RevisionBump;
-pub use check::{LEASE_TTL_MAX_S, TXN_OPS_MAX, check, check_query, check_range, check_txn};
 pub use command::*;
 pub use config::{Config, Ordering, QUOTA_BYTES};
 pub use error::KvError;
 pub use footprint::footprint;
-pub use image::image_summary;
+pub use history::RevisionChanges;
 pub use kv::Kv;
-pub use lease::ttl_least_s;
-pub use portable::{Portable, PortableLease, PortableSummary, PortableVersion};
+pub use lease::ttl_min_s;
+pub use portable::{PortableEntry, PortableLease, PortableSummary, PortableVersion};
 pub use range::LazyRange;
 pub use record::{KeyValue, LeaseId, Record, Revision};
 pub use reply::*;
 pub use retention::{AutoCompaction, Retention};
+pub use revision_bump::RevisionBump;
+pub use stored_state::state_summary;
+pub use validation::{LEASE_TTL_MAX_S, TXN_OPS_MAX, check, check_query, check_range, check_txn};
 pub use values::StoredValue;
-pub use watch::RevisionChanges;

@@ -1,22 +1,23 @@
-//! Finds the [outlines](crate::store::Store::outlines) of a store that is being loaded, whose records are not in memory.
+//! `OutlineBuilder` computes the [outlines](crate::store::Store::outlines) of a store that is being loaded, whose records are not in
+//! memory.
 
 use crate::index::Version;
-use crate::record::View;
-use crate::store::{Changes, OUTLINED_BYTES, Store};
+use crate::record::RecordView;
+use crate::store::{OUTLINE_RECORD_BYTES_MIN, RevisionRecords, Store};
 use crate::{Record, Revision};
 use std::collections::BTreeMap;
 
 /// Outlines each large revision, and the one before it. Other revisions cost no allocation.
 #[derive(Debug, Default)]
-pub(crate) struct Outlining {
-    outlines: BTreeMap<Revision, Changes>,
-    before: Heads,
-    open: Heads,
+pub(crate) struct OutlineBuilder {
+    outlines: BTreeMap<Revision, RevisionRecords>,
+    previous: RecordHeaders,
+    current: RecordHeaders,
 }
 
 /// The records of one revision, without their values.
 #[derive(Debug, Default)]
-struct Heads {
+struct RecordHeaders {
     revision: Revision,
     bytes: Vec<u8>,
     ends: Vec<usize>,
@@ -24,59 +25,61 @@ struct Heads {
     records_bytes: usize,
 }
 
-impl Outlining {
-    /// Takes the records from a store's index. Only the revisions in `large` have a large record.
-    pub(crate) fn of_index(store: &Store, mut large: Vec<Revision>) -> Self {
+impl OutlineBuilder {
+    /// Builds the outlines from a store's index. `large` lists the revisions that have a large record.
+    pub(crate) fn from_index(store: &Store, mut large: Vec<Revision>) -> Self {
         large.sort_unstable();
         large.dedup();
-        let is_near = |revision: Revision| large.get(large.partition_point(|at| *at < revision)).is_some_and(|at| *at <= revision.next());
+        let is_outlined =
+            |revision: Revision| large.get(large.partition_point(|at| *at < revision)).is_some_and(|at| *at <= revision.next());
         let keys = store.keys.iter().take_while(|_| !large.is_empty());
-        let all = keys.flat_map(|(key, versions)| versions.all().map(move |version| (version.place(), key, version)));
-        let mut near: Vec<_> = all.filter(|((revision, _), ..)| *revision >= store.log_first() && is_near(*revision)).collect();
-        near.sort_unstable_by_key(|(place, ..)| *place);
-        let (mut outlining, mut scratch) = (Self::default(), Vec::new());
-        for ((revision, sub), key, found) in near {
-            let Version { create, version, lease, .. } = *found;
-            let view = View { deleted: found.is_delete(), revision, sub, create, version, lease, key, value: &[] };
-            outlining.add(revision, Record::new(view, &mut scratch).bytes(), found.record_bytes());
+        let all = keys.flat_map(|(key, versions)| versions.iter().map(move |version| (version.id(), key, version)));
+        let mut outlined: Vec<_> =
+            all.filter(|((revision, _), ..)| *revision >= store.first_revision() && is_outlined(*revision)).collect();
+        outlined.sort_unstable_by_key(|(version_id, ..)| *version_id);
+        let (mut builder, mut scratch) = (Self::default(), Vec::new());
+        for ((revision, sub), key, indexed) in outlined {
+            let Version { create_revision, version, lease, .. } = *indexed;
+            let view = RecordView { deleted: indexed.is_delete(), revision, sub, create_revision, version, lease, key, value: &[] };
+            builder.add(revision, Record::new(view, &mut scratch).bytes(), indexed.record_bytes());
         }
-        outlining
+        builder
     }
 
-    /// Takes the next record in order of revision. `head` is its encoding up to the value.
-    pub(crate) fn add(&mut self, revision: Revision, head: &[u8], record_bytes: usize) {
-        if revision != self.open.revision {
-            self.close();
-            self.open.revision = revision;
+    /// Adds the next record in revision order. `header` is its encoding without the value.
+    pub(crate) fn add(&mut self, revision: Revision, header: &[u8], record_bytes: usize) {
+        if revision != self.current.revision {
+            self.close_revision();
+            self.current.revision = revision;
         }
-        self.open.bytes.extend_from_slice(head);
-        self.open.ends.push(self.open.bytes.len());
-        self.open.records_bytes += record_bytes;
+        self.current.bytes.extend_from_slice(header);
+        self.current.ends.push(self.current.bytes.len());
+        self.current.records_bytes += record_bytes;
     }
 
-    /// The outlines of the revisions below `end`.
-    pub(crate) fn below(mut self, end: Revision) -> BTreeMap<Revision, Changes> {
-        self.close();
+    /// Returns the outlines of the revisions below `end`.
+    pub(crate) fn finish(mut self, end: Revision) -> BTreeMap<Revision, RevisionRecords> {
+        self.close_revision();
         self.outlines.split_off(&end);
         self.outlines
     }
 
-    fn close(&mut self) {
-        if self.open.records_bytes > OUTLINED_BYTES * self.open.ends.len() {
-            for heads in [&self.before, &self.open].into_iter().filter(|heads| !heads.ends.is_empty()) {
-                self.outlines.entry(heads.revision).or_insert_with(|| heads.outline());
+    fn close_revision(&mut self) {
+        if self.current.records_bytes > OUTLINE_RECORD_BYTES_MIN * self.current.ends.len() {
+            for headers in [&self.previous, &self.current].into_iter().filter(|headers| !headers.ends.is_empty()) {
+                self.outlines.entry(headers.revision).or_insert_with(|| headers.outline());
             }
         }
-        std::mem::swap(&mut self.before, &mut self.open);
-        self.open.bytes.clear();
-        self.open.ends.clear();
-        self.open.records_bytes = 0;
+        std::mem::swap(&mut self.previous, &mut self.current);
+        self.current.bytes.clear();
+        self.current.ends.clear();
+        self.current.records_bytes = 0;
     }
 }
 
-impl Heads {
-    fn outline(&self) -> Changes {
+impl RecordHeaders {
+    fn outline(&self) -> RevisionRecords {
         let spans = [&0].into_iter().chain(&self.ends).zip(&self.ends);
-        Changes::new(&spans.map(|(&start, &end)| Record::from_checked(&self.bytes[start..end])).collect::<Vec<_>>())
+        RevisionRecords::new(&spans.map(|(&start, &end)| Record::from_checked(&self.bytes[start..end])).collect::<Vec<_>>())
     }
 }

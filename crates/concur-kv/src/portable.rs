@@ -1,146 +1,154 @@
-//! The durable image in plain terms, for programs that store the same state in another form. An entry can be taken apart and put together.
+//! Decoded state entries, for converting a store to and from other formats.
 //!
-//! Only for namespaces with a total order, since no other program has an order per key. Put an image together in the order of its keys: the
-//! summary of users and roles, then roles and users by name, leases by id, the summary, and versions by revision. Loading it checks the
-//! whole.
+//! Only total ordering is supported, since no other store has per-key ordering. Assemble the entries in key order: the auth summary, roles
+//! and users by name, leases by id, the summary, and versions by revision. Loading them validates the whole state.
 
-use crate::auth::{AUTH, PortableAuth};
+use crate::auth::{AUTH_PREFIX, PortableAuth};
 use crate::command::Alarm;
-use crate::image::{LEASE, META, META_FORMAT, Meta, lease_id, lease_key};
-use crate::image_key::{RECORD, image_key};
-use crate::lease::Terms;
-use crate::record::View;
+use crate::lease::LeaseTerms;
+use crate::record::RecordView;
+use crate::state_key::{RECORD_PREFIX, state_key};
+use crate::stored_state::{LEASE_PREFIX, META_FORMAT, META_KEY, Meta, decode_lease_id, lease_key};
 use crate::{KeyValue, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::{Corrupt, Wire};
 
-/// An entry of the image.
+/// A decoded entry of the stored state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Portable {
+pub enum PortableEntry {
     /// Users and roles.
     Auth(PortableAuth),
     /// A lease.
     Lease(PortableLease),
-    /// What is said of the store as a whole.
+    /// The store-wide metadata.
     Summary(PortableSummary),
-    /// A version of a key, or its deletion.
+    /// A version of a key, or a tombstone.
     Version(PortableVersion),
 }
 
-/// A lease; its keys are known from their versions.
+/// A lease. Its keys are derived from their versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortableLease {
-    /// Its id.
+    /// The lease id.
     pub id: LeaseId,
-    /// What it was granted, in seconds.
+    /// The granted TTL, in seconds.
     pub ttl_s: i64,
-    /// When it is due, by the leases' clock.
+    /// The deadline on the lease clock.
     pub deadline_ms: u64,
 }
 
-/// What is said of the store as a whole.
+/// The store-wide metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortableSummary {
     /// The current revision.
     pub revision: Revision,
-    /// The oldest that can be read; 0 or less if nothing was compacted.
+    /// The oldest readable revision; 0 or less if nothing was compacted.
     pub compacted: Revision,
-    /// Whether versions are left that the compaction has yet to remove.
+    /// Whether a compaction has versions left to remove.
     pub compacting: bool,
-    /// How far the leases' clock is behind logged time.
+    /// How far the lease clock lags logged time.
     pub paused_ms: u64,
-    /// The leases' clock itself, where the group agreed on what passes.
+    /// The lease clock, if the group uses group time.
     pub agreed_ms: Option<u64>,
-    /// How large the store may become.
+    /// The maximum size of the store.
     pub quota_bytes: u64,
-    /// The alarms that are armed.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
 }
 
 /// A version of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortableVersion {
-    /// The version; of a deletion the key and the revision count.
+    /// The version. For a tombstone, only the key and the mod revision are used.
     pub kv: KeyValue,
-    /// Which change of its revision it is.
+    /// The sub-revision: the index of the change within its revision.
     pub sub: u64,
     /// Whether the key was deleted.
     pub deleted: bool,
 }
 
-impl Portable {
-    /// Takes an entry apart.
+impl PortableEntry {
+    /// Decodes a state entry.
+    ///
+    /// # Errors
+    ///
+    /// If the entry is malformed, or belongs to a store with per-key ordering.
     pub fn read(key: &[u8], value: &Bytes) -> Result<Self, Corrupt> {
         match key.split_first() {
-            Some((&AUTH, _)) => Ok(Self::Auth(PortableAuth::read(key, value)?)),
-            Some((&LEASE, id)) => {
-                let Terms { ttl_s, deadline_ms, .. } = Terms::from_bytes(value)?;
-                Ok(Self::Lease(PortableLease { id: lease_id(id)?, ttl_s, deadline_ms }))
+            Some((&AUTH_PREFIX, _)) => Ok(Self::Auth(PortableAuth::decode(key, value)?)),
+            Some((&LEASE_PREFIX, id)) => {
+                let LeaseTerms { ttl_s, deadline_ms, .. } = LeaseTerms::from_bytes(value)?;
+                Ok(Self::Lease(PortableLease { id: decode_lease_id(id)?, ttl_s, deadline_ms }))
             }
-            Some((&META, [])) => Ok(Self::Summary(PortableSummary::of(Meta::from_bytes(value)?)?)),
-            Some((&RECORD, _)) => {
-                let record = Record::from_image(value)?;
-                let sub = record.version_of().1;
+            Some((&META_KEY, [])) => Ok(Self::Summary(PortableSummary::from_meta(Meta::from_bytes(value)?)?)),
+            Some((&RECORD_PREFIX, _)) => {
+                let record = Record::decode(value)?;
+                let sub = record.version_id().1;
                 Ok(Self::Version(PortableVersion { kv: record.key_value(), sub, deleted: record.is_delete() }))
             }
-            _ => Err(Corrupt::new("image: a key of no kind that others know")),
+            _ => Err(Corrupt::new("stored state: the key prefix has no portable form")),
         }
     }
 
-    /// Puts an entry together. What cannot be a version, such as one without a key, is an error.
-    pub fn to_image(&self) -> Result<(Bytes, Bytes), Corrupt> {
+    /// Encodes the entry as a state key and value.
+    ///
+    /// # Errors
+    ///
+    /// If the entry is invalid, such as a version without a key or a revision out of range.
+    pub fn to_entry(&self) -> Result<(Bytes, Bytes), Corrupt> {
         match self {
             Self::Auth(entry) => {
-                let (key, value) = entry.to_image();
-                PortableAuth::read(&key, &value)?;
+                let (key, value) = entry.to_entry();
+                PortableAuth::decode(&key, &value)?;
                 Ok((key, value))
             }
             Self::Lease(PortableLease { id, ttl_s, deadline_ms }) => {
-                let terms = Terms { ttl_s: *ttl_s, deadline_ms: *deadline_ms, renewals: 0 };
+                let terms = LeaseTerms { ttl_s: *ttl_s, deadline_ms: *deadline_ms, renewals: 0 };
                 Ok((lease_key(*id), terms.to_bytes()))
             }
             Self::Summary(summary) => {
-                let meta = summary.meta();
+                let meta = summary.to_meta();
                 meta.check_revisions()?;
-                Ok((Bytes::from_static(&[META]), meta.to_bytes()))
+                Ok((Bytes::from_static(&[META_KEY]), meta.to_bytes()))
             }
             Self::Version(PortableVersion { kv, sub, deleted }) => {
-                let put = View {
+                let put = RecordView {
                     deleted: false,
                     revision: kv.mod_revision,
                     sub: *sub,
-                    create: kv.create_revision,
+                    create_revision: kv.create_revision,
                     version: kv.version,
                     lease: kv.lease,
                     key: &kv.key,
                     value: &kv.value,
                 };
-                let gone = View { deleted: true, create: Revision(0), version: 0, lease: LeaseId::NONE, value: &[], ..put };
-                let record = Record::new(if *deleted { gone } else { put }, &mut Vec::new());
-                Record::from_image(record.bytes())?;
-                Ok((image_key(Ordering::Total, &kv.key, (kv.mod_revision, *sub)).into(), record.to_image()))
+                let tombstone =
+                    RecordView { deleted: true, create_revision: Revision(0), version: 0, lease: LeaseId::NONE, value: &[], ..put };
+                let record = Record::new(if *deleted { tombstone } else { put }, &mut Vec::new());
+                Record::decode(record.bytes())?;
+                Ok((state_key(Ordering::Total, &kv.key, (kv.mod_revision, *sub)).into(), record.to_shared_bytes()))
             }
         }
     }
 }
 
 impl PortableSummary {
-    fn of(meta: Meta) -> Result<Self, Corrupt> {
+    fn from_meta(meta: Meta) -> Result<Self, Corrupt> {
         if meta.format != META_FORMAT || meta.ordering != Ordering::Total {
-            return Err(Corrupt::new("image: made by another kind of store"));
+            return Err(Corrupt::new("stored state: unsupported format or ordering"));
         }
         Ok(Self {
             revision: meta.revision,
             compacted: meta.compacted,
             compacting: meta.cursor.is_some(),
             paused_ms: meta.paused_ms,
-            agreed_ms: meta.agreed_ms,
+            agreed_ms: meta.group_time_ms,
             quota_bytes: meta.quota_bytes,
             alarms: meta.alarms.into_iter().collect(),
         })
     }
 
-    fn meta(&self) -> Meta {
+    fn to_meta(&self) -> Meta {
         Meta {
             format: META_FORMAT,
             ordering: Ordering::Total,
@@ -151,7 +159,7 @@ impl PortableSummary {
             quota_bytes: self.quota_bytes,
             txn_ops_max: crate::TXN_OPS_MAX as u64,
             paused_ms: self.paused_ms,
-            agreed_ms: self.agreed_ms,
+            group_time_ms: self.agreed_ms,
             allowance_ms: None,
             alarms: self.alarms.iter().copied().collect(),
         }

@@ -1,10 +1,10 @@
-//! The quota, and alarms.
+//! The storage quota and alarms.
 //!
-//! The quota counts every stored record and every lease, not the space on a disk, so all replicas refuse the same command. In a total order
-//! the store itself arms the alarm when a command does not fit. In an order per key it must not, because which of two independent writes
-//! fits would depend on their order; there only a command arms it, and the server proposes none.
+//! The quota counts every stored record and every lease rather than disk usage, so all replicas reject the same commands. With total
+//! ordering, the store raises the alarm itself when a command does not fit. With per-key ordering it must not, because which of two
+//! independent writes fits would depend on their order. There, only a command can raise the alarm, and the server proposes none.
 //!
-//! While the alarm is armed, everything that takes space is refused: puts, transactions with puts, and new leases. Deletes and compaction
+//! While the alarm is active, commands that need space are rejected: puts, transactions with puts, and lease grants. Deletes and compaction
 //! free space.
 
 use crate::auth::AuthCommand;
@@ -14,12 +14,12 @@ use crate::reply::Reply;
 use crate::{Kv, KvError, Ordering};
 
 impl Command {
-    /// Whether the command can make the store larger. A member with a full disk refuses exactly these, so that leases stay alive and an
-    /// operator can log in and make room.
+    /// Whether the command can grow the store. A member with a full disk rejects exactly these commands, so that leases stay alive and an
+    /// operator can log in and free space.
     pub fn may_grow_store(&self) -> bool {
         match self {
             Self::Put(_) | Self::LeaseGrant { .. } => true,
-            Self::Txn(txn) => Kv::txn_bytes(txn) > 0,
+            Self::Txn(txn) => Kv::txn_cost_bytes(txn) > 0,
             Self::Auth(command) => match command {
                 AuthCommand::UserAdd { .. }
                 | AuthCommand::UserGrantRole { .. }
@@ -51,7 +51,7 @@ impl Command {
 }
 
 impl Kv {
-    /// What counts towards the quota.
+    /// The size that counts towards the quota.
     pub fn used_bytes(&self) -> u64 {
         self.store.used_bytes + self.leases.len() as u64 * LEASE_BYTES
     }
@@ -61,43 +61,43 @@ impl Kv {
         self.used_bytes() > self.config.quota_bytes
     }
 
-    /// The alarms that are armed.
+    /// The active alarms.
     pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
         self.alarms.iter().copied()
     }
 
     pub(crate) fn cost_bytes(&self, command: &Command) -> u64 {
         match command {
-            Command::Put(put) => Self::put_bytes(put),
-            Command::Txn(txn) => Self::txn_bytes(txn),
+            Command::Put(put) => Self::put_cost_bytes(put),
+            Command::Txn(txn) => Self::txn_cost_bytes(txn),
             Command::LeaseGrant { .. } => LEASE_BYTES,
             _ => 0,
         }
     }
 
-    // Takes the larger branch, because the space is checked before the compares.
-    fn txn_bytes(txn: &Txn) -> u64 {
-        let branch = |ops: &[Op]| {
-            let of = |op: &Op| match op {
-                Op::Put(put) => Self::put_bytes(put),
-                Op::Txn(txn) => Self::txn_bytes(txn),
+    // Uses the larger branch, because the quota is checked before the compares.
+    fn txn_cost_bytes(txn: &Txn) -> u64 {
+        let branch_bytes = |ops: &[Op]| {
+            let op_bytes = |op: &Op| match op {
+                Op::Put(put) => Self::put_cost_bytes(put),
+                Op::Txn(txn) => Self::txn_cost_bytes(txn),
                 Op::Range(_) | Op::DeleteRange(_) => 0,
             };
-            ops.iter().map(of).sum()
+            ops.iter().map(op_bytes).sum()
         };
-        u64::max(branch(&txn.success), branch(&txn.failure))
+        u64::max(branch_bytes(&txn.success), branch_bytes(&txn.failure))
     }
 
-    pub(crate) fn admit_bytes(&mut self, cost_bytes: u64) -> Result<(), KvError> {
+    pub(crate) fn check_quota(&mut self, cost_bytes: u64) -> Result<(), KvError> {
         if self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
             return Err(KvError::NoSpace);
         }
-        if self.config.ordering == Ordering::PerKey || self.fits(cost_bytes) {
+        if self.config.ordering == Ordering::PerKey || self.fits_quota(cost_bytes) {
             return Ok(());
         }
-        // Versions that a compaction has yet to remove do not count against the client.
-        self.compact_on(usize::MAX);
-        if self.fits(cost_bytes) {
+        // Versions that await removal by a compaction do not count against the client.
+        self.continue_compaction(usize::MAX);
+        if self.fits_quota(cost_bytes) {
             return Ok(());
         }
         self.alarms.insert(Alarm { member: 0, kind: AlarmKind::NoSpace });
@@ -105,11 +105,11 @@ impl Kv {
         Err(KvError::NoSpace)
     }
 
-    fn fits(&self, cost_bytes: u64) -> bool {
+    fn fits_quota(&self, cost_bytes: u64) -> bool {
         self.used_bytes().saturating_add(cost_bytes) <= self.config.quota_bytes
     }
 
-    pub(crate) fn alarm_set(&mut self, alarm: Alarm, armed: bool) -> Reply {
+    pub(crate) fn set_alarm(&mut self, alarm: Alarm, armed: bool) -> Reply {
         let changed = if armed { self.alarms.insert(alarm) } else { self.alarms.remove(&alarm) };
         self.meta_dirty |= changed;
         let alarms = if armed || changed { vec![alarm] } else { vec![] };

@@ -1,10 +1,10 @@
-//! One version of one key.
+//! Records: the encoded versions of keys.
 //!
-//! A [`Record`] is one allocation that holds the version *in its form on disk*. Memory, the history, the durable image and watch events
-//! share it, so nothing is encoded twice. The layout, with all numbers as varints: flags, revision, index within the revision; for a value
-//! also create revision, version, lease and the key's length; then the key and the value.
+//! A [`Record`] is one allocation that holds a version *in its on-disk format*. The cache, the history, the stored state and watch events
+//! share it, so nothing is encoded twice. The layout, with all numbers as varints: flags, revision, sub-revision; for a put also create
+//! revision, version, lease and key length; then the key and the value.
 //!
-//! A deletion is a record too (a tombstone): it has a key and a revision and nothing else.
+//! A deletion is a record too, a *tombstone*, which has only a key and a revision.
 
 use bytes::Bytes;
 use concur_core::wire::{Malformed, put_varint, take_varint};
@@ -12,13 +12,13 @@ use concur_core::{wire_newtype, wire_struct};
 use std::fmt;
 use std::sync::Arc;
 
-/// The highest revision, version or other counter in an image. No store counts so far, and counting on from here cannot overflow. A
-/// restore may raise a revision to 2^62, so the limit is well above that.
+/// The highest revision, version or other counter that stored state may hold. No store gets this far, and incrementing from here cannot
+/// overflow. A restore may bump the revision to 2^62, so the limit is well above that.
 pub(crate) const COUNTER_MAX: i64 = 3 << 61;
 
 /// A revision: an empty store has revision 1, and each change adds 1. In a request, 0 means the current revision.
 ///
-/// In a namespace ordered per key it counts the changes of one key.
+/// With per-key ordering it counts the changes of one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision(pub i64);
 
@@ -28,7 +28,7 @@ impl Revision {
     /// In a request, the current revision; as a compacted revision, none.
     pub const CURRENT: Self = Self(0);
 
-    /// The one after this.
+    /// The next revision.
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -56,13 +56,13 @@ wire_newtype!(Revision, LeaseId);
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// The value; empty for a deletion or where only keys were asked for.
+    /// The value; empty for a tombstone or a keys-only query.
     pub value: Bytes,
-    /// The revision at which the key was created; 0 for a deletion.
+    /// The revision at which the key was created; 0 for a tombstone.
     pub create_revision: Revision,
     /// The revision of this version.
     pub mod_revision: Revision,
-    /// How often the key was written since it was created; 0 for a deletion.
+    /// The number of writes since the key was created; 0 for a tombstone.
     pub version: i64,
     /// The lease that the key is attached to.
     pub lease: LeaseId,
@@ -70,46 +70,46 @@ pub struct KeyValue {
 
 wire_struct!(KeyValue { key, value, create_revision, mod_revision, version, lease });
 
-/// One version of one key, or its deletion: cheap to clone, and what the history consists of.
+/// One version of one key, or a tombstone. The history consists of records, which are cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record(Arc<[u8]>);
 
-const TOMBSTONE: u8 = 1;
+const TOMBSTONE_FLAG: u8 = 1;
 
-/// A record taken apart.
+/// The decoded fields of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct View<'a> {
+pub(crate) struct RecordView<'a> {
     pub(crate) deleted: bool,
     pub(crate) revision: Revision,
     pub(crate) sub: u64,
-    pub(crate) create: Revision,
+    pub(crate) create_revision: Revision,
     pub(crate) version: i64,
     pub(crate) lease: LeaseId,
     pub(crate) key: &'a [u8],
     pub(crate) value: &'a [u8],
 }
 
-impl<'a> View<'a> {
-    /// Checks a record of an image and takes it apart.
+impl<'a> RecordView<'a> {
+    /// Decodes and validates a stored record.
     #[inline]
-    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let view = parse(bytes).ok_or(Malformed { what: "record" })?;
-        let sane = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
-        let live = view.create.0 > 0 && view.create <= view.revision && view.version > 0;
-        let countable = view.revision.0.max(view.version) <= COUNTER_MAX;
-        if sane && countable && (view.deleted || live) { Ok(view) } else { Err(Malformed { what: "record" }) }
+        let is_well_formed = view.revision.0 > 0 && !view.key.is_empty() && u32::try_from(view.sub.max(bytes.len() as u64)).is_ok();
+        let is_valid_put = view.create_revision.0 > 0 && view.create_revision <= view.revision && view.version > 0;
+        let is_in_range = view.revision.0.max(view.version) <= COUNTER_MAX;
+        if is_well_formed && is_in_range && (view.deleted || is_valid_put) { Ok(view) } else { Err(Malformed { what: "record" }) }
     }
 }
 
 impl Record {
     /// Encodes a version, through `scratch` so that the record is one allocation of its exact size.
-    pub(crate) fn new(view: View<'_>, scratch: &mut Vec<u8>) -> Self {
+    pub(crate) fn new(view: RecordView<'_>, scratch: &mut Vec<u8>) -> Self {
         scratch.clear();
-        scratch.push(if view.deleted { TOMBSTONE } else { 0 });
+        scratch.push(if view.deleted { TOMBSTONE_FLAG } else { 0 });
         put_varint(view.revision.0 as u64, scratch);
         put_varint(view.sub, scratch);
         if !view.deleted {
-            put_varint(view.create.0 as u64, scratch);
+            put_varint(view.create_revision.0 as u64, scratch);
             put_varint(view.version as u64, scratch);
             put_varint(view.lease.0 as u64, scratch);
             put_varint(view.key.len() as u64, scratch);
@@ -119,28 +119,28 @@ impl Record {
         Self(Arc::from(&scratch[..]))
     }
 
-    /// The length of the value in a record of this length, with these numbers before a key of this length.
+    /// Computes the length of a record's value from the record length, the numeric fields and the key length.
     pub(crate) fn value_bytes(record_bytes: usize, numbers: [i64; 5], key_bytes: usize) -> usize {
         let varints = numbers.into_iter().chain([key_bytes as i64]).map(|number| (number as u64 | 1).ilog2() as usize / 7 + 1);
         record_bytes - 1 - varints.sum::<usize>() - key_bytes
     }
 
-    /// Reads a record back from an image.
-    pub(crate) fn from_image(bytes: &[u8]) -> Result<Self, Malformed> {
-        View::read(bytes).map(|_| Self::from_checked(bytes))
+    /// Validates and copies a stored record.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        RecordView::decode(bytes).map(|_| Self::from_checked(bytes))
     }
 
-    /// Copies an encoding that [`View::read`] accepts.
+    /// Copies an encoding that [`RecordView::decode`] accepts.
     pub(crate) fn from_checked(bytes: &[u8]) -> Self {
         Self(Arc::from(bytes))
     }
 
-    pub(crate) fn view(&self) -> View<'_> {
-        parse(&self.0).expect("a record was checked when it was made")
+    pub(crate) fn view(&self) -> RecordView<'_> {
+        parse(&self.0).expect("records are validated on creation")
     }
 
-    /// The encoding, shared.
-    pub(crate) fn to_image(&self) -> Bytes {
+    /// The encoding, without a copy.
+    pub(crate) fn to_shared_bytes(&self) -> Bytes {
         Bytes::from_owner(self.clone())
     }
 
@@ -148,9 +148,9 @@ impl Record {
         &self.0
     }
 
-    pub(crate) fn version_of(&self) -> (Revision, u64) {
+    pub(crate) fn version_id(&self) -> (Revision, u64) {
         let mut rest = &self.0[1..];
-        let number = |rest: &mut &[u8]| take_varint(rest).expect("a record is read as it was made");
+        let number = |rest: &mut &[u8]| take_varint(rest).expect("records are validated on creation");
         (Revision(number(&mut rest) as i64), number(&mut rest))
     }
 
@@ -159,19 +159,19 @@ impl Record {
         self.view().key
     }
 
-    /// The value, empty for a deletion.
+    /// The value; empty for a tombstone.
     pub fn value(&self) -> &[u8] {
         self.view().value
     }
 
     /// The revision of this version.
     pub fn revision(&self) -> Revision {
-        self.version_of().0
+        self.version_id().0
     }
 
     /// Whether the key was deleted.
     pub fn is_delete(&self) -> bool {
-        self.0[0] & TOMBSTONE != 0
+        self.0[0] & TOMBSTONE_FLAG != 0
     }
 
     /// Whether the key did not exist before.
@@ -183,26 +183,26 @@ impl Record {
     /// The version as callers see it; key and value share the record's memory.
     pub fn key_value(&self) -> KeyValue {
         let view = self.view();
-        let whole = self.to_image();
-        let value_at = whole.len() - view.value.len();
-        let key_at = value_at - view.key.len();
+        let bytes = self.to_shared_bytes();
+        let value_start = bytes.len() - view.value.len();
+        let key_start = value_start - view.key.len();
         KeyValue {
-            key: whole.slice(key_at..value_at),
-            value: whole.slice(value_at..),
-            create_revision: view.create,
+            key: bytes.slice(key_start..value_start),
+            value: bytes.slice(value_start..),
+            create_revision: view.create_revision,
             mod_revision: view.revision,
             version: view.version,
             lease: view.lease,
         }
     }
 
-    /// What it counts towards the quota: its bytes, and what the index takes for it.
+    /// The size that counts towards the quota: the encoding plus the index overhead.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.0.len() as u64 + RECORD_OVERHEAD_BYTES
     }
 }
 
-/// What a record takes in the index, as the quota counts it.
+/// The index overhead of a record, as the quota counts it.
 pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 64;
 
 impl AsRef<[u8]> for Record {
@@ -218,23 +218,23 @@ impl fmt::Debug for Record {
 }
 
 #[inline]
-fn parse(bytes: &[u8]) -> Option<View<'_>> {
+fn parse(bytes: &[u8]) -> Option<RecordView<'_>> {
     let (&flags, mut rest) = bytes.split_first()?;
-    if flags & !TOMBSTONE != 0 {
+    if flags & !TOMBSTONE_FLAG != 0 {
         return None;
     }
     let revision = Revision(take_varint(&mut rest)? as i64);
     let sub = take_varint(&mut rest)?;
-    if flags & TOMBSTONE != 0 {
-        let (create, lease) = (Revision(0), LeaseId::NONE);
-        return Some(View { deleted: true, revision, sub, create, version: 0, lease, key: rest, value: &[] });
+    if flags & TOMBSTONE_FLAG != 0 {
+        let (create_revision, lease) = (Revision(0), LeaseId::NONE);
+        return Some(RecordView { deleted: true, revision, sub, create_revision, version: 0, lease, key: rest, value: &[] });
     }
-    let create = Revision(take_varint(&mut rest)? as i64);
+    let create_revision = Revision(take_varint(&mut rest)? as i64);
     let version = take_varint(&mut rest)? as i64;
     let lease = LeaseId(take_varint(&mut rest)? as i64);
     let key_bytes = usize::try_from(take_varint(&mut rest)?).ok()?;
     let (key, value) = rest.split_at_checked(key_bytes)?;
-    Some(View { deleted: false, revision, sub, create, version, lease, key, value })
+    Some(RecordView { deleted: false, revision, sub, create_revision, version, lease, key, value })
 }
 
 #[cfg(test)]
@@ -244,11 +244,11 @@ mod tests {
     #[test]
     fn record_round_trips() {
         let mut scratch = Vec::new();
-        let put = View {
+        let put = RecordView {
             deleted: false,
             revision: Revision(300),
             sub: 7,
-            create: Revision(2),
+            create_revision: Revision(2),
             version: 130,
             lease: LeaseId(-5),
             key: b"key",
@@ -256,24 +256,24 @@ mod tests {
         };
         let record = Record::new(put, &mut scratch);
         assert_eq!(record.view(), put);
-        assert_eq!(Record::from_image(record.bytes()), Ok(record.clone()));
+        assert_eq!(Record::decode(record.bytes()), Ok(record.clone()));
         let kv = record.key_value();
         assert_eq!((&kv.key[..], &kv.value[..], kv.version, kv.lease), (&b"key"[..], &b"value"[..], 130, LeaseId(-5)));
-        let gone = View { deleted: true, create: Revision(0), version: 0, lease: LeaseId(0), value: b"", ..put };
-        let tombstone = Record::new(gone, &mut scratch);
-        assert_eq!(tombstone.view(), gone);
+        let deletion = RecordView { deleted: true, create_revision: Revision(0), version: 0, lease: LeaseId(0), value: b"", ..put };
+        let tombstone = Record::new(deletion, &mut scratch);
+        assert_eq!(tombstone.view(), deletion);
         assert!(tombstone.is_delete());
         assert_eq!(&tombstone.key_value().key[..], b"key");
     }
 
     #[test]
-    fn damaged_record_is_malformed() {
+    fn corrupt_record_is_malformed() {
         let mut scratch = Vec::new();
-        let put = View {
+        let put = RecordView {
             deleted: false,
             revision: Revision(3),
             sub: 0,
-            create: Revision(3),
+            create_revision: Revision(3),
             version: 1,
             lease: LeaseId(0),
             key: b"key",
@@ -281,8 +281,8 @@ mod tests {
         };
         let record = Record::new(put, &mut scratch);
         for n in 0..record.bytes().len() {
-            assert!(Record::from_image(&record.bytes()[..n]).is_err(), "{n}");
+            assert!(Record::decode(&record.bytes()[..n]).is_err(), "{n}");
         }
-        assert!(Record::from_image(&[9, 9, 9]).is_err());
+        assert!(Record::decode(&[9, 9, 9]).is_err());
     }
 }

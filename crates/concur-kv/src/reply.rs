@@ -1,4 +1,4 @@
-//! What the store answers: replies to commands, answers to queries.
+//! The store's responses: a `Reply` for a command, an `Answer` for a query.
 
 use crate::auth::{AuthStatus, Permission};
 use crate::command::{Alarm, FORMAT, NESTING_MAX};
@@ -6,10 +6,10 @@ use crate::{KeyValue, KvError, LeaseId, Revision};
 use bytes::Bytes;
 use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
-/// The answer to a command. In a namespace ordered per key, revisions are those of the one key written, or 0.
+/// The response to a command. With per-key ordering, revisions are those of the single key written, or 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The command was refused and changed nothing.
+    /// The command was rejected and changed nothing.
     Refused(KvError),
     /// A key was written.
     Put(PutReply),
@@ -17,7 +17,7 @@ pub enum Reply {
     DeleteRange(DeleteReply),
     /// A transaction was applied.
     Txn(TxnReply),
-    /// Done; the store is at this revision.
+    /// The command succeeded and has no other result.
     Done {
         /// The current revision.
         revision: Revision,
@@ -26,23 +26,23 @@ pub enum Reply {
     LeaseGranted {
         /// The current revision.
         revision: Revision,
-        /// Its id.
+        /// The lease id.
         id: LeaseId,
-        /// Its time to live in seconds.
+        /// The granted TTL in seconds.
         ttl_s: i64,
     },
-    /// Leases were renewed: the time to live of each that was asked for, 0 for those that are unknown or expired.
+    /// Leases were renewed.
     LeasesRenewed {
         /// The current revision.
         revision: Revision,
-        /// In the order asked.
+        /// The TTL of each lease, in request order; 0 for an unknown or expired lease.
         ttls_s: Vec<i64>,
     },
     /// Leases expired.
     LeasesExpired {
         /// The current revision.
         revision: Revision,
-        /// Which of those proposed.
+        /// The proposed leases that were revoked.
         ids: Vec<LeaseId>,
     },
     /// The alarms that were armed or disarmed.
@@ -52,29 +52,29 @@ pub enum Reply {
         /// The alarms.
         alarms: Vec<Alarm>,
     },
-    /// The answer to a read that was decided.
+    /// The response to a replicated read.
     Read(Answer),
 }
 
-/// The answer to a query.
+/// The response to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The query was refused.
+    /// The query was rejected.
     Refused(KvError),
     /// Keys in a range.
     Range(RangeAnswer),
-    /// A transaction that wrote nothing.
+    /// The result of a read-only transaction.
     Txn(TxnReply),
-    /// A lease.
+    /// The TTL of a lease.
     Lease(LeaseAnswer),
     /// All leases.
     Leases {
         /// The current revision.
         revision: Revision,
-        /// Those due first in front.
+        /// The lease ids, earliest deadline first.
         ids: Vec<LeaseId>,
     },
-    /// The alarms that are armed.
+    /// The active alarms.
     Alarms {
         /// The current revision.
         revision: Revision,
@@ -85,93 +85,93 @@ pub enum Answer {
     Status(Status),
     /// A hash of the history up to a revision.
     Hash(HashAnswer),
-    /// Names of users or roles, in order.
+    /// User or role names, sorted.
     Names {
         /// The current revision.
         revision: Revision,
         /// The names.
         names: Vec<String>,
     },
-    /// What a role permits.
+    /// A role's permissions.
     Role {
         /// The current revision.
         revision: Revision,
-        /// What, by key.
+        /// The permissions, sorted by key.
         permissions: Vec<Permission>,
     },
-    /// Whether auth is on.
+    /// Whether auth is enabled.
     Auth(AuthStatus),
 }
 
-/// A key was written.
+/// The response to a put.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PutReply {
     /// The revision of the write.
     pub revision: Revision,
-    /// The version before, if asked for and existing.
+    /// The previous version, if it was requested and exists.
     pub prev_kv: Option<KeyValue>,
 }
 
-/// Keys were deleted.
+/// The response to a delete.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeleteReply {
     /// The revision of the delete, or the current one if nothing was deleted.
     pub revision: Revision,
-    /// How many keys.
+    /// The number of deleted keys.
     pub deleted: u64,
-    /// Which, if asked for.
+    /// The deleted keys and values, if requested.
     pub prev_kvs: Vec<KeyValue>,
 }
 
-/// Keys in a range.
+/// The response to a range query.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RangeAnswer {
-    /// The *current* revision, whichever was read.
+    /// The *current* revision, regardless of the revision that was read.
     pub revision: Revision,
-    /// What was found.
+    /// The matching keys.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit left some out.
+    /// Whether the limit truncated the result.
     pub more: bool,
-    /// How many keys are in the range, whatever the limit and the filters.
+    /// The number of keys in the range, ignoring the limit and the filters.
     pub count: u64,
 }
 
-/// A transaction was applied.
+/// The response to a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnReply {
-    /// The store's revision afterwards; 0 for a transaction inside another.
+    /// The store's revision afterwards; 0 for a nested transaction.
     pub revision: Revision,
-    /// Whether the compares held.
+    /// Whether all compares were true.
     pub succeeded: bool,
-    /// What each operation answers.
+    /// The response to each operation.
     pub replies: Vec<OpReply>,
 }
 
-/// What an operation of a transaction answers.
+/// The response to one operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpReply {
-    /// Of a read.
+    /// The response to a range query.
     Range(RangeAnswer),
-    /// Of a write.
+    /// The response to a put.
     Put(PutReply),
-    /// Of a delete.
+    /// The response to a delete.
     DeleteRange(DeleteReply),
-    /// Of a transaction inside.
+    /// The response to a nested transaction.
     Txn(TxnReply),
 }
 
-/// A lease.
+/// The response to a lease TTL query.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeaseAnswer {
     /// The current revision.
     pub revision: Revision,
-    /// Its id.
+    /// The lease id.
     pub id: LeaseId,
-    /// How many whole seconds it has to live; -1 if it is unknown or expired.
+    /// The remaining TTL in whole seconds; -1 if the lease is unknown or expired.
     pub ttl_s: i64,
-    /// How many it was granted; 0 if it is unknown.
+    /// The granted TTL in seconds; 0 if the lease is unknown.
     pub granted_ttl_s: i64,
-    /// The keys attached to it, in order, if asked for.
+    /// The attached keys, in order, if requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -180,17 +180,17 @@ pub struct LeaseAnswer {
 pub struct Status {
     /// The current revision.
     pub revision: Revision,
-    /// The oldest revision that can be read; 0 or less if nothing was compacted.
+    /// The oldest readable revision; 0 or less if nothing was compacted.
     pub compacted: Revision,
-    /// How many keys exist.
+    /// The number of live keys.
     pub keys: u64,
-    /// How many leases exist.
+    /// The number of leases.
     pub leases: u64,
-    /// What counts towards the quota.
+    /// The size that counts towards the quota.
     pub used_bytes: u64,
     /// The quota.
     pub quota_bytes: u64,
-    /// The alarms that are armed.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
 }
 
@@ -201,7 +201,7 @@ pub struct HashAnswer {
     pub revision: Revision,
     /// The revision hashed.
     pub hash_revision: Revision,
-    /// The compacted revision, which the hash depends on; 0 or less if nothing was compacted.
+    /// The compacted revision, on which a history hash depends; 0 or less if nothing was compacted.
     pub compacted: Revision,
     /// The hash.
     pub hash: u64,
@@ -220,7 +220,7 @@ fn get_op(r: &mut Reader, depth: usize) -> Result<OpReply, Malformed> {
         1 => Ok(OpReply::Put(Wire::get(r)?)),
         2 => Ok(OpReply::DeleteRange(Wire::get(r)?)),
         3 if depth < NESTING_MAX => Ok(OpReply::Txn(get_txn(r, depth + 1)?)),
-        _ => Err(Malformed { what: "reply to an operation" }),
+        _ => Err(Malformed { what: "operation reply" }),
     }
 }
 
@@ -238,10 +238,10 @@ impl Wire for TxnReply {
 impl Wire for OpReply {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Range(reply) => tagged(0, reply, out),
-            Self::Put(reply) => tagged(1, reply, out),
-            Self::DeleteRange(reply) => tagged(2, reply, out),
-            Self::Txn(reply) => tagged(3, reply, out),
+            Self::Range(reply) => put_tagged(0, reply, out),
+            Self::Put(reply) => put_tagged(1, reply, out),
+            Self::DeleteRange(reply) => put_tagged(2, reply, out),
+            Self::Txn(reply) => put_tagged(3, reply, out),
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
@@ -249,7 +249,7 @@ impl Wire for OpReply {
     }
 }
 
-fn tagged<T: Wire>(tag: u8, value: &T, out: &mut Vec<u8>) {
+fn put_tagged<T: Wire>(tag: u8, value: &T, out: &mut Vec<u8>) {
     out.push(tag);
     value.put(out);
 }
@@ -258,30 +258,30 @@ impl Wire for Reply {
     fn put(&self, out: &mut Vec<u8>) {
         out.push(FORMAT);
         match self {
-            Self::Refused(error) => tagged(0, error, out),
-            Self::Put(reply) => tagged(1, reply, out),
-            Self::DeleteRange(reply) => tagged(2, reply, out),
-            Self::Txn(reply) => tagged(3, reply, out),
-            Self::Done { revision } => tagged(4, revision, out),
-            Self::LeaseGranted { revision, id, ttl_s } => tagged(5, &(*revision, *id, *ttl_s), out),
+            Self::Refused(error) => put_tagged(0, error, out),
+            Self::Put(reply) => put_tagged(1, reply, out),
+            Self::DeleteRange(reply) => put_tagged(2, reply, out),
+            Self::Txn(reply) => put_tagged(3, reply, out),
+            Self::Done { revision } => put_tagged(4, revision, out),
+            Self::LeaseGranted { revision, id, ttl_s } => put_tagged(5, &(*revision, *id, *ttl_s), out),
             Self::LeasesRenewed { revision, ttls_s } => {
-                tagged(6, revision, out);
+                put_tagged(6, revision, out);
                 ttls_s.put(out);
             }
             Self::LeasesExpired { revision, ids } => {
-                tagged(7, revision, out);
+                put_tagged(7, revision, out);
                 ids.put(out);
             }
             Self::Alarms { revision, alarms } => {
-                tagged(8, revision, out);
+                put_tagged(8, revision, out);
                 alarms.put(out);
             }
-            Self::Read(answer) => tagged(9, answer, out),
+            Self::Read(answer) => put_tagged(9, answer, out),
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         if r.byte()? != FORMAT {
-            return Err(Malformed { what: "version of a reply" });
+            return Err(Malformed { what: "reply format version" });
         }
         Ok(match r.byte()? {
             0 => Self::Refused(Wire::get(r)?),
@@ -355,7 +355,7 @@ mod tests {
             let bytes = reply.to_bytes();
             assert_eq!(Reply::from_bytes(&bytes), Ok(reply.clone()));
             for n in 0..bytes.len() {
-                assert!(Reply::from_bytes(&bytes.slice(..n)).is_err(), "{reply:?} cut to {n}");
+                assert!(Reply::from_bytes(&bytes.slice(..n)).is_err(), "{reply:?} truncated to {n}");
             }
         }
     }

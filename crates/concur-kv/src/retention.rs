@@ -1,48 +1,48 @@
-//! Automatic compaction: when, and up to which revision.
+//! The auto-compaction policy: when to compact, and up to which revision.
 //!
-//! From time to time a node passes its clock and the current revision, and proposes the compaction that comes out. There are two rules, as
-//! in etcd: keep the history of a period, or keep a number of revisions. These are pure functions.
+//! A node periodically passes in its clock and the current revision, and proposes the resulting compaction. There are two modes, as in
+//! etcd: keep the history of a period, or keep a number of revisions. This module performs no I/O.
 
 use crate::Revision;
 use std::collections::VecDeque;
 
-/// What history to keep.
+/// How much history to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Retention {
-    /// All of it; only clients compact.
+    /// Keep all history; only clients compact.
     #[default]
     Everything,
-    /// What is younger than this.
+    /// Keep the history of a recent period.
     Period {
         /// The length of the period, in milliseconds.
         keep_ms: u64,
     },
-    /// The newest so many revisions.
+    /// Keep a number of recent revisions.
     Revisions {
-        /// How many.
+        /// The number of revisions.
         keep: i64,
     },
 }
 
-/// How often revisions are looked at under [`Retention::Revisions`].
-const BY_REVISION_EVERY_MS: u64 = 5 * 60 * 1000;
-/// A longer period than this is still compacted this often.
-const BY_PERIOD_EVERY_MS_MAX: u64 = 60 * 60 * 1000;
+/// The compaction interval under [`Retention::Revisions`].
+const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
+/// The maximum compaction interval under [`Retention::Period`], however long the period.
+const PERIOD_INTERVAL_MS_MAX: u64 = 60 * 60 * 1000;
 /// How many samples are taken between two compactions.
-const SAMPLES: u64 = 10;
+const SAMPLES_PER_INTERVAL: u64 = 10;
 
 /// Decides automatic compactions from samples of the revision over time.
 #[derive(Debug, Clone)]
 pub struct AutoCompaction {
     retention: Retention,
-    /// When which revision was current, oldest first.
+    /// Pairs of a time and the revision at that time, oldest first.
     samples: VecDeque<(u64, Revision)>,
     compacted_at_ms: Option<u64>,
     compacted: Revision,
 }
 
 impl AutoCompaction {
-    /// Starts without any sample: nothing is compacted before a whole period has been seen.
+    /// Starts with no samples, so nothing is compacted until a whole period has been observed.
     pub fn new(retention: Retention) -> Self {
         Self { retention, samples: VecDeque::new(), compacted_at_ms: None, compacted: Revision(0) }
     }
@@ -51,17 +51,17 @@ impl AutoCompaction {
     pub fn interval_ms(&self) -> Option<u64> {
         match self.retention {
             Retention::Everything => None,
-            Retention::Period { .. } => Some((self.every_ms() / SAMPLES).max(1)),
-            Retention::Revisions { .. } => Some(BY_REVISION_EVERY_MS),
+            Retention::Period { .. } => Some((self.compaction_interval_ms() / SAMPLES_PER_INTERVAL).max(1)),
+            Retention::Revisions { .. } => Some(REVISION_INTERVAL_MS),
         }
     }
 
-    /// Takes a sample and says which revision to compact to, if it is time.
+    /// Records a sample. Returns the revision to compact to, if a compaction is due.
     pub fn sample(&mut self, now_ms: u64, current: Revision) -> Option<Revision> {
         let target = match self.retention {
             Retention::Everything => None,
-            Retention::Period { keep_ms } => self.by_period(now_ms, current, keep_ms),
-            Retention::Revisions { keep } => Some(Revision(current.0.saturating_sub(keep))).filter(|_| self.is_time(now_ms)),
+            Retention::Period { keep_ms } => self.period_target(now_ms, current, keep_ms),
+            Retention::Revisions { keep } => Some(Revision(current.0.saturating_sub(keep))).filter(|_| self.is_due(now_ms)),
         }?;
         if target <= self.compacted.max(Revision(0)) {
             return None;
@@ -71,25 +71,25 @@ impl AutoCompaction {
         Some(target)
     }
 
-    // The newest sample that is at least a period old: everyone has had a whole period to read what it saw.
-    fn by_period(&mut self, now_ms: u64, current: Revision, keep_ms: u64) -> Option<Revision> {
+    // The newest sample that is at least one period old: clients have had a whole period to read its revision.
+    fn period_target(&mut self, now_ms: u64, current: Revision, keep_ms: u64) -> Option<Revision> {
         self.samples.push_back((now_ms, current));
-        let old = self.samples.partition_point(|(at_ms, _)| at_ms.saturating_add(keep_ms) <= now_ms);
-        self.samples.drain(..old.saturating_sub(1));
-        if old == 0 || !self.is_time(now_ms) {
+        let expired_count = self.samples.partition_point(|(at_ms, _)| at_ms.saturating_add(keep_ms) <= now_ms);
+        self.samples.drain(..expired_count.saturating_sub(1));
+        if expired_count == 0 || !self.is_due(now_ms) {
             return None;
         }
         self.samples.front().map(|&(_, revision)| revision)
     }
 
-    fn is_time(&self, now_ms: u64) -> bool {
-        self.compacted_at_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= self.every_ms())
+    fn is_due(&self, now_ms: u64) -> bool {
+        self.compacted_at_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= self.compaction_interval_ms())
     }
 
-    fn every_ms(&self) -> u64 {
+    fn compaction_interval_ms(&self) -> u64 {
         match self.retention {
-            Retention::Period { keep_ms } => keep_ms.min(BY_PERIOD_EVERY_MS_MAX),
-            Retention::Everything | Retention::Revisions { .. } => BY_REVISION_EVERY_MS,
+            Retention::Period { keep_ms } => keep_ms.min(PERIOD_INTERVAL_MS_MAX),
+            Retention::Everything | Retention::Revisions { .. } => REVISION_INTERVAL_MS,
         }
     }
 }
@@ -108,7 +108,7 @@ mod tests {
             let mut last_ms = None;
             for step in 0..1000 {
                 let now_ms = step * step_ms;
-                // The revision is the time in steps: what is compacted tells when it was current.
+                // The revision equals the step number, so the target shows when it was current.
                 let Some(target) = auto.sample(now_ms, Revision(step as i64 + 1)) else { continue };
                 let current_until_ms = (target.0 as u64 - 1) * step_ms;
                 assert!(now_ms - current_until_ms >= keep_ms, "{target} at {now_ms}");
@@ -136,8 +136,8 @@ mod tests {
         assert_eq!(auto.sample(0, Revision(100)), None);
         assert_eq!(auto.sample(0, Revision(150)), Some(Revision(50)));
         assert_eq!(auto.sample(1000, Revision(500)), None, "too soon");
-        assert_eq!(auto.sample(BY_REVISION_EVERY_MS, Revision(500)), Some(Revision(400)));
-        assert_eq!(auto.sample(2 * BY_REVISION_EVERY_MS, Revision(500)), None, "nothing new");
+        assert_eq!(auto.sample(REVISION_INTERVAL_MS, Revision(500)), Some(Revision(400)));
+        assert_eq!(auto.sample(2 * REVISION_INTERVAL_MS, Revision(500)), None, "no new revisions");
         assert_eq!(AutoCompaction::new(Retention::Everything).sample(0, Revision(9)), None);
     }
 }

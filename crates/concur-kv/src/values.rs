@@ -1,144 +1,151 @@
-//! Where records are: the latest in memory, the others in the stored image.
+//! The record cache: the latest records are in memory, and the others are read from the stored state.
 //!
-//! Records get serial numbers in the order in which they go to the engine. When memory holds too many, the store looks for one of the
-//! oldest in the stored image. If it is there, so are all before it, and they leave memory. Without a stored image all of them stay.
+//! Records get serial numbers in the order in which they go to the engine. When the cache exceeds its limit, the store probes the stored
+//! state for one of the oldest records. If that record is stored, so are all earlier ones, and they are evicted. Without stored state,
+//! nothing is evicted.
 //!
-//! A record that is read back is compared with its hash in the index. One that is missing or differs stops the node ([`StateLost`]).
+//! A record that is read back is verified against its hash in the index. A missing or corrupt record stops the node ([`StateLost`]).
 //!
-//! Records that were read back are not kept: the engine and the operating system have caches.
+//! Records that were read back are not cached here, because the engine and the operating system have caches.
 
 use crate::hash::hash;
-use crate::image_key::image_key;
 use crate::index::Version;
-use crate::record::View;
+use crate::record::RecordView;
+use crate::state_key::state_key;
 use crate::{Ordering, Record, Revision};
 use bytes::Bytes;
-use concur_core::{Corrupt, StateLost, StoredImage};
+use concur_core::{Corrupt, StateLost, StoredState};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How many bytes leave memory for one look at the stored image, at most.
+/// The maximum number of bytes evicted per probe of the stored state.
 const EVICT_BYTES: usize = 128 << 10;
 
 /// The records of all versions.
 #[derive(Debug)]
 pub(crate) struct Values {
     ordering: Ordering,
-    /// In order of serial number. A removed record leaves a gap, until half of all are gaps.
-    held: VecDeque<(u64, Option<Record>)>,
+    /// Sorted by serial number. A removed record leaves a gap, until half of the slots are gaps.
+    cache: VecDeque<(u64, Option<Record>)>,
     gaps: usize,
-    pub(crate) held_bytes: usize,
-    serial_next: u64,
+    pub(crate) cached_bytes: usize,
+    next_serial: u64,
     /// How many records were removed since the store was loaded.
-    removed: u64,
-    pub(crate) stored: Option<Arc<dyn StoredImage>>,
+    removed_count: u64,
+    pub(crate) stored: Option<Arc<dyn StoredState>>,
 }
 
-/// A value that is on the disk only, to be read when it is needed, on any thread.
+/// A handle to a value that is only on disk. It can be read later, on any thread.
 #[derive(Debug, Clone)]
 pub struct StoredValue {
-    stored: Arc<dyn StoredImage>,
-    place: (Revision, u64),
+    stored: Arc<dyn StoredState>,
+    version_id: (Revision, u64),
     hash: u64,
     bytes: usize,
 }
 
 impl Values {
     pub(crate) fn new(ordering: Ordering) -> Self {
-        Self { ordering, held: VecDeque::new(), gaps: 0, held_bytes: 0, serial_next: 0, removed: 0, stored: None }
+        Self { ordering, cache: VecDeque::new(), gaps: 0, cached_bytes: 0, next_serial: 0, removed_count: 0, stored: None }
     }
 
-    pub(crate) fn add(&mut self, record: Record, view: &View<'_>) -> Version {
-        let version = Version::of(record.bytes(), view, self.number());
-        self.hold(version.serial, record);
+    pub(crate) fn add(&mut self, record: Record, view: &RecordView<'_>) -> Version {
+        let version = Version::from_record(record.bytes(), view, self.allocate_serial());
+        self.insert_cached(version.serial, record);
         version
     }
 
-    /// Takes the next serial number.
-    pub(crate) fn number(&mut self) -> u64 {
-        self.serial_next += 1;
-        self.serial_next - 1
+    pub(crate) fn allocate_serial(&mut self) -> u64 {
+        self.next_serial += 1;
+        self.next_serial - 1
     }
 
-    /// Keeps a record in memory. Its number is above that of all others there.
-    pub(crate) fn hold(&mut self, serial: u64, record: Record) {
-        self.held_bytes += record.size_bytes() as usize;
-        self.held.push_back((serial, Some(record)));
+    /// Caches a record. Its serial number must be above all cached ones.
+    pub(crate) fn insert_cached(&mut self, serial: u64, record: Record) {
+        self.cached_bytes += record.size_bytes() as usize;
+        self.cache.push_back((serial, Some(record)));
     }
 
-    /// How many records there are, in memory or not.
+    /// The number of records, cached or not.
     pub(crate) fn count(&self) -> u64 {
-        self.serial_next - self.removed
+        self.next_serial - self.removed_count
     }
 
-    /// A counter of the records that were added or removed.
-    pub(crate) fn changes(&self) -> u64 {
-        self.serial_next + self.removed
+    /// The total number of additions and removals.
+    pub(crate) fn change_count(&self) -> u64 {
+        self.next_serial + self.removed_count
     }
 
     pub(crate) fn remove(&mut self, version: &Version) {
-        self.removed += 1;
-        if let Some(record) = self.place(version).and_then(|at| self.held[at].1.take()) {
-            self.held_bytes -= record.size_bytes() as usize;
+        self.removed_count += 1;
+        if let Some(record) = self.cache_position(version).and_then(|index| self.cache[index].1.take()) {
+            self.cached_bytes -= record.size_bytes() as usize;
             self.gaps += 1;
         }
-        if self.gaps > self.held.len() / 2 {
-            self.held.retain(|(_, record)| record.is_some());
+        if self.gaps > self.cache.len() / 2 {
+            self.cache.retain(|(_, record)| record.is_some());
             self.gaps = 0;
         }
     }
 
-    /// Where the record of a version is in memory, if it is.
-    fn place(&self, version: &Version) -> Option<usize> {
-        // That is exact unless gaps before it were closed.
-        let guess = usize::try_from(version.serial.checked_sub(self.held.front()?.0)?).unwrap_or(usize::MAX);
-        if self.held.get(guess).is_some_and(|(serial, _)| *serial == version.serial) {
+    /// The position of a version's record in the cache, if it is cached.
+    fn cache_position(&self, version: &Version) -> Option<usize> {
+        // The guess is exact unless earlier gaps were closed.
+        let guess = usize::try_from(version.serial.checked_sub(self.cache.front()?.0)?).unwrap_or(usize::MAX);
+        if self.cache.get(guess).is_some_and(|(serial, _)| *serial == version.serial) {
             return Some(guess);
         }
-        self.held.binary_search_by_key(&version.serial, |(serial, _)| *serial).ok()
+        self.cache.binary_search_by_key(&version.serial, |(serial, _)| *serial).ok()
     }
 
-    /// The record of a version in the index.
+    /// The record of an indexed version.
     pub(crate) fn record(&self, key: &[u8], version: &Version) -> Record {
-        if let Some(record) = self.place(version).and_then(|at| self.held[at].1.as_ref()) {
+        if let Some(record) = self.cache_position(version).and_then(|index| self.cache[index].1.as_ref()) {
             return record.clone();
         }
-        let read = self.image().get(&image_key(self.ordering, key, version.place())).and_then(|found| {
+        let read = self.stored_state().get(&state_key(self.ordering, key, version.id())).and_then(|found| {
             let found = found.ok_or_else(|| Corrupt::new(format!("a value of revision {} is missing", version.revision)))?;
-            verified(&found, version.hash)
+            decode_verified(&found, version.hash)
         });
-        read.unwrap_or_else(|why| StateLost(why).stop())
+        read.unwrap_or_else(|error| StateLost(error).stop())
     }
 
-    /// The value of a version, unless it is in memory. With an order per key a later write would replace it on the disk, so it cannot wait.
+    /// A handle to a version's value, unless it is cached. With per-key ordering a later write would overwrite the value on disk, so the
+    /// read cannot be deferred.
     pub(crate) fn deferred(&self, key: &[u8], version: &Version) -> Option<StoredValue> {
-        if self.ordering == Ordering::PerKey || self.place(version).is_some() {
+        if self.ordering == Ordering::PerKey || self.cache_position(version).is_some() {
             return None;
         }
-        Some(StoredValue { stored: self.image().clone(), place: version.place(), hash: version.hash, bytes: version.value_bytes(key) })
+        Some(StoredValue {
+            stored: self.stored_state().clone(),
+            version_id: version.id(),
+            hash: version.hash,
+            bytes: version.value_bytes(key),
+        })
     }
 
-    pub(crate) fn image(&self) -> &Arc<dyn StoredImage> {
-        self.stored.as_ref().expect("a record leaves memory only for a stored image")
+    pub(crate) fn stored_state(&self) -> &Arc<dyn StoredState> {
+        self.stored.as_ref().expect("records are evicted only if there is stored state")
     }
 
-    /// Drops some of the oldest records, if memory holds too many and the stored image has them. Returns the revision of the last.
+    /// Evicts some of the oldest records, if the cache is over its limit and the engine has stored them. Returns the revision of the last
+    /// one.
     pub(crate) fn evict(&mut self) -> Option<Revision> {
-        let stored = self.stored.as_ref().filter(|stored| self.held_bytes > stored.cache_bytes_max())?;
-        let (mut bytes, enough) = (0, EVICT_BYTES.min(stored.cache_bytes_max()));
-        let mut records = self.held.iter().enumerate().filter_map(|(at, (_, record))| Some((at, record.as_ref()?)));
-        let (at, last) = records.find(|(_, record)| {
+        let stored = self.stored.as_ref().filter(|stored| self.cached_bytes > stored.cache_bytes_max())?;
+        let (mut bytes, target_bytes) = (0, EVICT_BYTES.min(stored.cache_bytes_max()));
+        let mut records = self.cache.iter().enumerate().filter_map(|(index, (_, record))| Some((index, record.as_ref()?)));
+        let (index, last) = records.find(|(_, record)| {
             bytes += record.size_bytes() as usize;
-            bytes >= enough
+            bytes >= target_bytes
         })?;
-        // What cannot be read back stays in memory, whatever the reason.
-        let found = stored.get(&image_key(self.ordering, last.key(), last.version_of())).ok().flatten();
+        // Records that cannot be read back stay in memory, whatever the reason.
+        let found = stored.get(&state_key(self.ordering, last.key(), last.version_id())).ok().flatten();
         if found.as_deref() != Some(last.bytes()) {
             return None;
         }
         let revision = last.revision();
-        self.gaps -= self.held.drain(..=at).filter(|(_, record)| record.is_none()).count();
-        self.held_bytes -= bytes;
+        self.gaps -= self.cache.drain(..=index).filter(|(_, record)| record.is_none()).count();
+        self.cached_bytes -= bytes;
         Some(revision)
     }
 }
@@ -149,19 +156,23 @@ impl StoredValue {
         self.bytes
     }
 
-    /// Reads it. `None` means that a compaction has removed it since, or that a snapshot has replaced the state.
+    /// Reads the value. Returns `None` if a compaction has removed it or a snapshot has replaced the state.
+    ///
+    /// # Errors
+    ///
+    /// If the engine fails, or the value does not match its hash.
     pub fn read(&self) -> Result<Option<Bytes>, Corrupt> {
-        let Some(found) = self.stored.get(&image_key(Ordering::Total, &[], self.place))? else { return Ok(None) };
+        let Some(found) = self.stored.get(&state_key(Ordering::Total, &[], self.version_id))? else { return Ok(None) };
         verify(&found, self.hash)?;
         Ok(Some(found.slice(found.len() - self.bytes..)))
     }
 }
 
-fn verified(bytes: &[u8], expected: u64) -> Result<Record, Corrupt> {
+fn decode_verified(bytes: &[u8], expected: u64) -> Result<Record, Corrupt> {
     verify(bytes, expected)?;
-    Ok(Record::from_image(bytes)?)
+    Ok(Record::decode(bytes)?)
 }
 
 pub(crate) fn verify(bytes: &[u8], expected: u64) -> Result<(), Corrupt> {
-    if hash(bytes) == expected { Ok(()) } else { Err(Corrupt::new("a value is not as it was written")) }
+    if hash(bytes) == expected { Ok(()) } else { Err(Corrupt::new("checksum mismatch in a stored value")) }
 }

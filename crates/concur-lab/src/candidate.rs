@@ -1,20 +1,20 @@
-//! A system that could be run: a strategy, its replicas' regions, and who leads.
+//! `Candidate` is a possible system: a strategy, its replicas' regions and its leader.
 
 use concur::{DecisionMaking, Order};
 use concur_core::{Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 
-/// A system that could be run.
+/// A possible system.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Candidate {
-    /// How replicas decide.
+    /// The consensus protocol.
     pub strategy: DecisionMaking,
-    /// The region of each replica, as its number among the [places](crate::Places), in rising order.
+    /// The region of each replica, as its index among the [places](crate::Places), in ascending order.
     pub replicas: Vec<usize>,
     /// Which replica leads, if the strategy has leaders.
     pub leader: Option<usize>,
     /// The sizes of quorums (prepare, accept, fast), if they are not the strategy's own.
     pub quorums: Option<(usize, usize, usize)>,
-    /// What is ordered.
+    /// Whether writes are ordered totally or per key.
     pub order: Order,
 }
 
@@ -28,19 +28,19 @@ impl Candidate {
         }
     }
 
-    /// The replicas in none of these regions.
-    pub(crate) fn without(&self, lost: &[usize]) -> ReplicaSet {
-        let left = self.replicas.iter().enumerate().filter(|(_, region)| !lost.contains(region));
-        left.map(|(number, _)| ReplicaId(number as u8)).collect()
+    /// The replicas outside these regions.
+    pub(crate) fn surviving_replicas(&self, lost: &[usize]) -> ReplicaSet {
+        let survivors = self.replicas.iter().enumerate().filter(|(_, region)| !lost.contains(region));
+        survivors.map(|(number, _)| ReplicaId(number as u8)).collect()
     }
 
-    /// Whether writes go on, once those of these regions have failed.
+    /// Whether writes still succeed after these regions have failed.
     pub fn survives(&self, lost: &[usize]) -> bool {
-        let (quorums, left) = (self.quorum_system(), self.without(lost));
-        quorums.is_quorum(Phase::Prepare, left) && quorums.is_quorum(Phase::Accept, left)
+        let (quorums, survivors) = (self.quorum_system(), self.surviving_replicas(lost));
+        quorums.is_quorum(Phase::Prepare, survivors) && quorums.is_quorum(Phase::Accept, survivors)
     }
 
-    /// The name of its strategy, as files and flags have it.
+    /// The name of its strategy, as used in files and flags.
     pub fn name(&self) -> &'static str {
         self.strategy.0.traits.name
     }

@@ -1,6 +1,6 @@
-//! Latencies where only distance takes time, from the strategy's [`Delay`] and the round trips.
+//! Latencies when only network delay takes time, computed from the strategy's [`Delay`] and the round trips.
 //!
-//! A client uses the nearest replica. A candidate takes about a microsecond, so every placement can be evaluated.
+//! A client uses the nearest replica. Evaluating a candidate takes about a microsecond, so every placement can be evaluated.
 
 use crate::candidate::Candidate;
 use crate::fault::Fault;
@@ -30,15 +30,16 @@ impl Setting<'_> {
 
     /// The latency of a write from the slowest region with clients or replicas, which `goals.write_latency` bounds.
     pub(crate) fn slowest_write_ms(&self, candidate: &Candidate) -> f64 {
-        Distances::of(self, candidate, &[])
-            .map_or(f64::INFINITY, |distances| distances.slowest_write_ms(self, candidate, &Entries::of(self, &candidate.replicas, &[])))
+        Distances::of(self, candidate, &[]).map_or(f64::INFINITY, |distances| {
+            distances.slowest_write_ms(self, candidate, &ClientRouting::of(self, &candidate.replicas, &[]))
+        })
     }
 
     /// The mean latency of all clients' operations in ms after these regions were lost, with their clients; infinite if writes stop.
     pub fn mean_ms(&self, candidate: &Candidate, lost: &[usize]) -> f64 {
         Distances::of(self, candidate, lost).map_or(f64::INFINITY, |distances| {
-            let entries = Entries::of(self, &candidate.replicas, lost);
-            entries.mean_ms(|entry| distances.operation_ms(self, candidate, entry))
+            let routing = ClientRouting::of(self, &candidate.replicas, lost);
+            routing.mean_ms(|entry| distances.operation_ms(self, candidate, entry))
         })
     }
 
@@ -53,8 +54,8 @@ impl Setting<'_> {
         self.losses.iter().filter(|lost| candidate.survives(lost)).max_by(slower)
     }
 
-    /// The faults under which a candidate is simulated: the loss after which it is slowest, and every fault that is no loss.
-    pub fn harms_of(&self, candidate: &Candidate) -> Vec<Fault> {
+    /// The faults under which a candidate is simulated: the loss after which it is slowest, and every fault other than a loss.
+    pub fn faults_of(&self, candidate: &Candidate) -> Vec<Fault> {
         self.worst_loss(candidate).cloned().map(Fault::Lost).into_iter().chain(self.harms.iter().cloned()).collect()
     }
 
@@ -63,39 +64,40 @@ impl Setting<'_> {
         Distances::of(self, candidate, lost).map_or(0, |distances| distances.leader)
     }
 
-    /// How long a write takes that a client at `place` asks for.
+    /// The write latency of a client at `place`, in ms.
     pub fn write_ms(&self, candidate: &Candidate, place: usize, lost: &[usize]) -> f64 {
         let Some(distances) = Distances::of(self, candidate, lost) else { return f64::INFINITY };
-        let (way, entry) = self.entry(&candidate.replicas, lost, place);
-        way + distances.write_ms(candidate.strategy.0.traits.delay, entry, self.conflicts(candidate))
+        let (access_ms, entry) = self.nearest_replica(&candidate.replicas, lost, place);
+        access_ms + distances.write_ms(candidate.strategy.0.traits.delay, entry, self.conflicts(candidate))
     }
 
-    /// How long a read takes.
+    /// The read latency of a client at `place`, in ms.
     pub fn read_ms(&self, candidate: &Candidate, place: usize, lost: &[usize]) -> f64 {
         let Some(distances) = Distances::of(self, candidate, lost) else { return f64::INFINITY };
-        let (way, entry) = self.entry(&candidate.replicas, lost, place);
-        way + distances.read_ms(candidate.strategy.0.traits.delay, self.workload.read_level(), entry)
+        let (access_ms, entry) = self.nearest_replica(&candidate.replicas, lost, place);
+        access_ms + distances.read_ms(candidate.strategy.0.traits.delay, self.workload.read_level(), entry)
     }
 
-    /// For how long after a write was acknowledged a client at `place` can begin a read that misses it at the nearest replica, for the
-    /// writer where that is longest. Only distance counts: the leader, or without one the writer's replica, commits and tells the others at once.
+    /// The longest time after a write's acknowledgement during which a client at `place` can begin a read that misses it at the nearest
+    /// replica, over all writers. Only network delay counts: the leader, or the writer's replica if there is none, commits and notifies the
+    /// others at once.
     pub fn staleness_ms(&self, candidate: &Candidate, place: usize) -> f64 {
         let Some(distances) = Distances::of(self, candidate, &[]) else { return f64::INFINITY };
-        let (way, entry) = self.entry(&candidate.replicas, &[], place);
-        let missed = |&(writer, _): &(usize, f64)| {
-            let (back, origin) = self.entry(&candidate.replicas, &[], writer);
+        let (access_ms, entry) = self.nearest_replica(&candidate.replicas, &[], place);
+        let staleness_for = |&(writer, _): &(usize, f64)| {
+            let (writer_access_ms, origin) = self.nearest_replica(&candidate.replicas, &[], writer);
             let commits = if candidate.strategy.0.traits.delay == Delay::Leader { distances.leader } else { origin };
             let from = &distances.between[commits];
-            ((from[entry] - way) - (from[origin] + back)) / 2.0
+            ((from[entry] - access_ms) - (from[origin] + writer_access_ms)) / 2.0
         };
-        self.clients.iter().map(missed).fold(0.0, f64::max)
+        self.clients.iter().map(staleness_for).fold(0.0, f64::max)
     }
 
-    /// The replica that a client at `place` asks, and the way there and back.
-    pub(crate) fn entry(&self, replicas: &[usize], lost: &[usize], place: usize) -> (f64, usize) {
-        let way = |(number, region): (usize, &usize)| (self.ms[place][*region], number);
-        let left = replicas.iter().enumerate().filter(|(_, region)| !lost.contains(region)).map(way);
-        left.min_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or((f64::INFINITY, 0))
+    /// The round trip from `place` to its nearest replica, and that replica.
+    pub(crate) fn nearest_replica(&self, replicas: &[usize], lost: &[usize], place: usize) -> (f64, usize) {
+        let access_ms = |(number, region): (usize, &usize)| (self.ms[place][*region], number);
+        let survivors = replicas.iter().enumerate().filter(|(_, region)| !lost.contains(region)).map(access_ms);
+        survivors.min_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or((f64::INFINITY, 0))
     }
 
     fn conflicts(&self, candidate: &Candidate) -> f64 {
@@ -107,54 +109,54 @@ impl Setting<'_> {
     }
 }
 
-/// Most replicas that a group can have here.
+/// The most replicas in a group.
 const REPLICAS_MAX: usize = 13;
 
-/// Which replicas the clients ask, and how far away these are: the same for every strategy and every leader.
-pub(crate) struct Entries {
-    /// The share of clients that ask each replica.
+/// The replicas that the clients use and the round trips to them, which are the same for every strategy and leader.
+pub(crate) struct ClientRouting {
+    /// The share of clients that use each replica.
     shares: [f64; REPLICAS_MAX],
-    /// The mean way of a client to its replica and back.
-    way_ms: f64,
-    /// The longest way of a client to each replica and back.
-    longest_way_ms: [f64; REPLICAS_MAX],
-    all: f64,
+    /// The mean round trip between a client and its replica.
+    access_ms: f64,
+    /// The longest round trip of any client of each replica.
+    longest_access_ms: [f64; REPLICAS_MAX],
+    total_share: f64,
 }
 
-impl Entries {
+impl ClientRouting {
     pub(crate) fn of(setting: &Setting<'_>, replicas: &[usize], lost: &[usize]) -> Self {
-        let mut entries = Self { shares: [0.0; REPLICAS_MAX], way_ms: 0.0, longest_way_ms: [0.0; REPLICAS_MAX], all: 0.0 };
+        let mut routing = Self { shares: [0.0; REPLICAS_MAX], access_ms: 0.0, longest_access_ms: [0.0; REPLICAS_MAX], total_share: 0.0 };
         for &(place, share) in setting.clients.iter().filter(|(place, _)| !lost.contains(place)) {
-            let (way, entry) = setting.entry(replicas, lost, place);
-            entries.shares[entry] += share;
-            entries.longest_way_ms[entry] = entries.longest_way_ms[entry].max(way);
-            entries.way_ms += share * way;
-            entries.all += share;
+            let (access_ms, entry) = setting.nearest_replica(replicas, lost, place);
+            routing.shares[entry] += share;
+            routing.longest_access_ms[entry] = routing.longest_access_ms[entry].max(access_ms);
+            routing.access_ms += share * access_ms;
+            routing.total_share += share;
         }
-        entries
+        routing
     }
 
-    /// The mean of what takes so long from each replica on.
+    /// The mean client latency, given the latency of an operation at each replica.
     pub(crate) fn mean_ms(&self, from_ms: impl Fn(usize) -> f64) -> f64 {
         let used = self.shares.iter().enumerate().filter(|(_, share)| **share > 0.0);
         let sum: f64 = used.map(|(entry, share)| share * from_ms(entry)).sum();
-        if self.all > 0.0 { (self.way_ms + sum) / self.all } else { 0.0 }
+        if self.total_share > 0.0 { (self.access_ms + sum) / self.total_share } else { 0.0 }
     }
 }
 
-/// The round trips in ms among the replicas that are left, how far each one's quorums are, and who leads.
+/// The round trips in ms among the surviving replicas, the round trip to each one's quorums, and the leader.
 pub(crate) struct Distances {
-    all: usize,
+    count: usize,
     between: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
-    /// By phase.
-    near: [[f64; REPLICAS_MAX]; 3],
+    /// The round trip from each replica to its nearest quorum, by phase.
+    quorum_ms: [[f64; REPLICAS_MAX]; 3],
     pub(crate) leader: usize,
 }
 
 pub(crate) const PHASES: [Phase; 3] = [Phase::Prepare, Phase::Accept, Phase::Fast];
 
 impl Distances {
-    /// Nothing if too few are left.
+    /// `None` if the surviving replicas are not a quorum.
     fn of(setting: &Setting<'_>, candidate: &Candidate, lost: &[usize]) -> Option<Self> {
         let quorums = candidate.quorum_system();
         if !lost.is_empty() && !candidate.survives(lost) {
@@ -165,40 +167,40 @@ impl Distances {
         distances.leader = candidate.leader.unwrap_or_default();
         if lost.contains(&candidate.replicas[distances.leader]) {
             // The replica that serves the remaining clients best takes over.
-            let entries = Entries::of(setting, &candidate.replicas, lost);
-            let served = |leader: usize| entries.mean_ms(|entry| distances.between[entry][leader]) + distances.near[1][leader];
-            let left = (0..candidate.replicas.len()).filter(|number| !lost.contains(&candidate.replicas[*number]));
-            distances.leader = left.min_by(|a, b| served(*a).total_cmp(&served(*b)))?;
+            let routing = ClientRouting::of(setting, &candidate.replicas, lost);
+            let mean_latency = |leader: usize| routing.mean_ms(|entry| distances.between[entry][leader]) + distances.quorum_ms[1][leader];
+            let survivors = (0..candidate.replicas.len()).filter(|number| !lost.contains(&candidate.replicas[*number]));
+            distances.leader = survivors.min_by(|a, b| mean_latency(*a).total_cmp(&mean_latency(*b)))?;
         }
         Some(distances)
     }
 
     pub(crate) fn between(setting: &Setting<'_>, replicas: &[usize], lost: &[usize], sizes: [usize; 3]) -> Self {
-        let all = replicas.len().min(REPLICAS_MAX);
-        let mut distances = Self { all, between: [[0.0; REPLICAS_MAX]; REPLICAS_MAX], near: [[0.0; REPLICAS_MAX]; 3], leader: 0 };
-        for a in 0..all {
-            for b in 0..all {
-                let gone = lost.contains(&replicas[a]) || lost.contains(&replicas[b]);
+        let count = replicas.len().min(REPLICAS_MAX);
+        let mut distances = Self { count, between: [[0.0; REPLICAS_MAX]; REPLICAS_MAX], quorum_ms: [[0.0; REPLICAS_MAX]; 3], leader: 0 };
+        for a in 0..count {
+            for b in 0..count {
+                let is_lost = lost.contains(&replicas[a]) || lost.contains(&replicas[b]);
                 distances.between[a][b] = match a == b {
                     true => 0.0,
-                    false if gone => f64::INFINITY,
+                    false if is_lost => f64::INFINITY,
                     false => setting.ms[replicas[a]][replicas[b]],
                 };
             }
             let mut row = distances.between[a];
-            row[..all].sort_unstable_by(f64::total_cmp);
-            for (near, size) in distances.near.iter_mut().zip(sizes) {
-                near[a] = row.get(size.wrapping_sub(1)).copied().filter(|_| size <= all).unwrap_or(f64::INFINITY);
+            row[..count].sort_unstable_by(f64::total_cmp);
+            for (near, size) in distances.quorum_ms.iter_mut().zip(sizes) {
+                near[a] = row.get(size.wrapping_sub(1)).copied().filter(|_| size <= count).unwrap_or(f64::INFINITY);
             }
         }
         distances
     }
 
-    fn near(&self, phase: Phase, number: usize) -> f64 {
-        self.near[PHASES.iter().position(|known| *known == phase).unwrap_or(0)][number]
+    fn quorum_ms(&self, phase: Phase, number: usize) -> f64 {
+        self.quorum_ms[PHASES.iter().position(|known| *known == phase).unwrap_or(0)][number]
     }
 
-    /// What an operation waits for from the replica on that the client asked.
+    /// The mean latency of an operation at the client's replica, without the client's round trip.
     pub(crate) fn operation_ms(&self, setting: &Setting<'_>, candidate: &Candidate, entry: usize) -> f64 {
         let (delay, workload) = (candidate.strategy.0.traits.delay, &setting.workload);
         let write = if workload.reads < 1.0 { self.write_ms(delay, entry, setting.conflicts(candidate)) } else { 0.0 };
@@ -206,14 +208,14 @@ impl Distances {
         (1.0 - workload.reads) * write + workload.reads * read
     }
 
-    pub(crate) fn slowest_write_ms(&self, setting: &Setting<'_>, candidate: &Candidate, entries: &Entries) -> f64 {
+    pub(crate) fn slowest_write_ms(&self, setting: &Setting<'_>, candidate: &Candidate, routing: &ClientRouting) -> f64 {
         let (delay, conflicts) = (candidate.strategy.0.traits.delay, setting.conflicts(candidate));
-        (0..self.all).map(|entry| entries.longest_way_ms[entry] + self.write_ms(delay, entry, conflicts)).fold(0.0, f64::max)
+        (0..self.count).map(|entry| routing.longest_access_ms[entry] + self.write_ms(delay, entry, conflicts)).fold(0.0, f64::max)
     }
 
     fn write_ms(&self, delay: Delay, entry: usize, conflicts: f64) -> f64 {
-        let least = delay.least_of(|phase, number| self.near(phase, number), |a, b| self.between[a][b], self.leader, entry);
-        let slow = self.near(Phase::Accept, entry);
+        let least = delay.min_latency_with(|phase, number| self.quorum_ms(phase, number), |a, b| self.between[a][b], self.leader, entry);
+        let slow = self.quorum_ms(Phase::Accept, entry);
         match delay {
             Delay::Leader => least,
             // Without a fast quorum every write takes both rounds.
@@ -221,14 +223,16 @@ impl Distances {
             Delay::Fast => least + conflicts * slow,
             Delay::TwoRounds => least * (1.0 + conflicts),
             // Idle replicas have to skip their turns.
-            Delay::Turns => self.between[entry][..self.all].iter().copied().filter(|way| way.is_finite()).fold(least, f64::max),
+            Delay::Turns => {
+                self.between[entry][..self.count].iter().copied().filter(|access_ms| access_ms.is_finite()).fold(least, f64::max)
+            }
         }
     }
 
     fn read_ms(&self, delay: Delay, level: Freshness, entry: usize) -> f64 {
         let strong_ms = match delay {
-            Delay::Leader => self.between[entry][self.leader] + self.near(Phase::Prepare, self.leader),
-            _ => self.near(Phase::Prepare, entry),
+            Delay::Leader => self.between[entry][self.leader] + self.quorum_ms(Phase::Prepare, self.leader),
+            _ => self.quorum_ms(Phase::Prepare, entry),
         };
         match level {
             Freshness::Strong => strong_ms,

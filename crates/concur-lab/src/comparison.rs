@@ -4,9 +4,9 @@ use crate::curve::{Crossover, Curve};
 use crate::deployment;
 use crate::namespaces::Assignment;
 use crate::placements::Ranked;
-use crate::race::Runner;
 use crate::setting::Setting;
 use crate::standing::Standing;
+use crate::successive_halving::Runner;
 
 /// Every run of a search. It borrows the scenario to draw pictures; [`Comparison::result`] gives the owned summary.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl<'s> Comparison<'s> {
     }
 
     /// The standing of each strategy's best candidate.
-    pub(crate) fn compared(&self) -> Vec<&Standing> {
+    pub(crate) fn contender_standings(&self) -> Vec<&Standing> {
         self.contenders().into_iter().map(|index| &self.standings[index]).collect()
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::distribution::Distribution;
 use crate::downscale::service_s;
-use crate::race::{Run, Runner, SearchError};
 use crate::setting::Setting;
 use crate::standing::{Standing, mean_of, tie_ms};
+use crate::successive_halving::{Run, Runner, SearchError};
 use crate::trial::{Conditions, Trial};
 use concur::Order;
 use serde::Serialize;
@@ -20,8 +20,8 @@ const SATURATIONS: [f64; 7] = [1.0 / 16.0, 0.25, 0.5, 1.0, 2.0, 4.0, 10.0];
 const CONFIRMING_SEEDS: u64 = 3;
 
 /// About how many runs the curves and crossovers of one strategy take.
-pub(crate) const RUNS_EACH: usize = 35;
-/// A run of a curve stops after fewer answers if it would take more events than this.
+pub(crate) const RUNS_PER_STRATEGY: usize = 35;
+/// A run of a curve stops after fewer replies if it would take more events than this.
 const RUN_EVENTS: f64 = 15_000.0;
 const ANSWERS_MIN: usize = 150;
 /// Strategies beyond the first two are left out of the curves if all together would take more events than this.
@@ -54,7 +54,7 @@ pub enum Measure {
 pub struct Curve {
     /// The parameter.
     pub axis: Axis,
-    /// Its values, rising.
+    /// Its values, in ascending order.
     pub values: Vec<f64>,
     /// For each candidate, its index among the standings and its runs at each value.
     pub lines: Vec<(usize, Vec<Vec<Trial>>)>,
@@ -78,7 +78,7 @@ pub struct Crossover {
 }
 
 impl Axis {
-    /// Its name in data.
+    /// Its name in serialised data.
     pub fn name(self) -> &'static str {
         match self {
             Self::Conflicts => "conflicts",
@@ -204,13 +204,13 @@ impl Curve {
     }
 }
 
-/// The first of the `contenders`, as many as the curves have time for.
-pub(crate) fn affordable(standings: &[Standing], mut contenders: Vec<usize>) -> Vec<usize> {
+/// The first `contenders` that fit the event budget of the curves.
+pub(crate) fn contenders_within_budget(standings: &[Standing], mut contenders: Vec<usize>) -> Vec<usize> {
     let mut total = 0.0;
     let is_within_budget = |contender: &&usize| {
         let events = mean_of(&standings[**contender].now, |trial| trial.events as f64);
         // The warm-up and the slowest region keep a run from getting much shorter.
-        total += RUNS_EACH as f64 * events.min(RUN_EVENTS).max(events / 2.5);
+        total += RUNS_PER_STRATEGY as f64 * events.min(RUN_EVENTS).max(events / 2.5);
         total <= CURVES_EVENTS_MAX
     };
     let count = contenders.iter().take_while(is_within_budget).count();

@@ -16,7 +16,7 @@ pub struct Sample {
     pub is_read: bool,
 }
 
-/// Samples in rising order.
+/// Samples in ascending order of latency.
 #[derive(Debug)]
 pub(crate) struct Distribution {
     /// Each latency, with the weight of all samples up to and including it.

@@ -9,14 +9,15 @@ use crate::setting::Setting;
 use concur_sim::load::Cost;
 use std::sync::LazyLock;
 
-/// With three replicas. With more, each operation takes more messages, so fewer are in flight, down to [`CONCURRENCY_MIN`].
+/// The most operations in flight, with three replicas. With more, each operation takes more messages, so fewer are in flight, down to
+/// [`CONCURRENCY_MIN`].
 const CONCURRENCY_MAX: f64 = 64.0;
 const CONCURRENCY_MIN: f64 = 20.0;
 const VALUE_BYTES_MAX: usize = 2 << 10;
 /// The bytes of a write besides its value.
 const OVERHEAD_BYTES: f64 = 32.0;
-/// In a closed loop, no client sends more than so many operations in the time that the slowest needs for one: under a light load, and
-/// under one that queues. Pacing understates a latency by less than a sixteenth of the slowest region's.
+/// In a closed loop, the most operations that any client sends while the slowest completes one: under a light load, and under a load that
+/// queues. Pacing understates a latency by less than a sixteenth of the slowest region's.
 const PACE_RATIO_MAX: (f64, f64) = (4.0, 16.0);
 /// A lower rate is simulated at this one, so that a run has enough answers.
 const RATE_MIN: f64 = 10.0;
@@ -43,7 +44,7 @@ pub(crate) struct Downscale {
     pub(crate) queueing_s: f64,
     /// The latency of the slowest region, queues included.
     pub(crate) slowest_s: f64,
-    /// About how many simulated operations are answered in a second.
+    /// The expected number of simulated operations per second.
     pub(crate) expected_rate: f64,
 }
 
@@ -107,7 +108,7 @@ impl Downscale {
         }
     }
 
-    /// The simulated bytes a second of a link with so many real bits a second; 0 stays unlimited.
+    /// Converts a link's real bits per second to simulated bytes per second; 0 stays unlimited.
     pub(crate) fn bandwidth(&self, bits_per_second: u64) -> u64 {
         (bits_per_second as f64 / 8.0 / self.factor / self.value_factor).ceil() as u64
     }
@@ -128,7 +129,8 @@ pub(crate) fn service_s(setting: &Setting<'_>, candidate: &Candidate, reads: f64
     };
     let replicas = &candidate.replicas;
     let replication = replicas.iter().flat_map(|&from| replicas.iter().map(move |&to| transfer_s(from, to) * (1.0 - reads)));
-    let access = setting.clients.iter().map(|&(place, share)| share * transfer_s(place, replicas[setting.entry(replicas, &[], place).1]));
+    let access =
+        setting.clients.iter().map(|&(place, share)| share * transfer_s(place, replicas[setting.nearest_replica(replicas, &[], place).1]));
     let copies_ns = bytes / 1024.0 * replicas.len() as f64 * (MACHINE.kib + MACHINE.sync_kib + MACHINE.card_kib) as f64;
     replication.chain(access).fold(((MACHINE.request + MACHINE.apply) as f64 + copies_ns) / 1e9, f64::max)
 }

@@ -1,13 +1,13 @@
 //! A failure scenario as the simulator injects it.
 
 use crate::places::Places;
-use concur_sim::load::Trouble;
+use concur_sim::load::LoadFault;
 use std::time::Duration;
 
 /// The slowdown of slow machines and disks.
 const SLOWDOWN: u32 = 10;
 
-/// A fault. Regions are numbers of [`Places`](crate::Places).
+/// A fault. Regions are indexes into [`Places`](crate::Places).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// These regions are lost together.
@@ -21,22 +21,22 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// What goes wrong for replicas in these regions, from a moment on and for so long.
-    pub fn troubles(&self, replicas: &[usize], from: Duration, lasts: Duration) -> Vec<Trouble> {
+    /// The load simulator's faults for replicas in these regions, starting at `from` and lasting for `lasts`.
+    pub fn troubles(&self, replicas: &[usize], from: Duration, lasts: Duration) -> Vec<LoadFault> {
         let within =
             |regions: &[usize]| -> Vec<usize> { (0..replicas.len()).filter(|number| regions.contains(&replicas[*number])).collect() };
         match self {
             Self::Lost(regions) => {
                 let replicas = within(regions);
-                if replicas.is_empty() { Vec::new() } else { vec![Trouble::Down { replicas, from, lasts }] }
+                if replicas.is_empty() { Vec::new() } else { vec![LoadFault::Down { replicas, from, lasts }] }
             }
             Self::Slow(region) => {
-                within(&[*region]).into_iter().map(|replica| Trouble::SlowProcessor { replica, factor: SLOWDOWN, from, lasts }).collect()
+                within(&[*region]).into_iter().map(|replica| LoadFault::SlowProcessor { replica, factor: SLOWDOWN, from, lasts }).collect()
             }
             Self::SlowDisk(region) => {
-                within(&[*region]).into_iter().map(|replica| Trouble::SlowDisk { replica, factor: SLOWDOWN, from, lasts }).collect()
+                within(&[*region]).into_iter().map(|replica| LoadFault::SlowDisk { replica, factor: SLOWDOWN, from, lasts }).collect()
             }
-            Self::Cut(a, b) => vec![Trouble::Cut { places: (*a, *b), from, lasts }],
+            Self::Cut(a, b) => vec![LoadFault::Cut { places: (*a, *b), from, lasts }],
         }
     }
 

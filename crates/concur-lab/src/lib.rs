@@ -35,12 +35,12 @@ mod namespaces;
 mod parallel;
 mod placements;
 mod places;
-mod race;
 mod report;
 mod result;
 mod search;
 mod setting;
 mod standing;
+mod successive_halving;
 mod text;
 mod trial;
 mod verdict;
@@ -54,12 +54,12 @@ pub use fault::Fault;
 pub use parallel::Progress;
 pub use placements::{Ranked, ranked};
 pub use places::{Places, REGIONS_MAX, add_topology};
-pub use race::SearchError;
 pub use report::{FIGURES, PICTURES};
 pub use result::{LatencySummary, Recommendation, RegionLatency, ResultRow, SearchResult};
 pub use search::Search;
 pub use setting::{Setting, score};
 pub use standing::Standing;
+pub use successive_halving::SearchError;
 pub use trial::{Conditions, Trial, load, trial};
 
 #[doc(hidden)]

@@ -9,13 +9,13 @@
 
 use crate::candidate::Candidate;
 use crate::placements::{PLACEMENTS_MAX, Ranked, explain_infeasible, placement_count, ranked};
-use crate::race::SearchError;
 use crate::setting::{DEFAULT_NAMESPACE, MEMBERS_MAX, Setting, shares};
 use crate::standing::Standing;
+use crate::successive_halving::SearchError;
 use crate::text::{infeasible, list};
-use concur::{Api, Goals, Invalid, Namespace, NamespaceScenario, Order, Scenario};
+use concur::{Api, Goals, Namespace, NamespaceScenario, Order, Scenario, ValidationError};
 
-/// Namespaces without a jurisdiction reserve regions only up to so many members.
+/// Namespaces without a jurisdiction reserve regions only up to this many members.
 const OPTIONAL_MEMBERS_MAX: usize = 7;
 
 /// A namespace beside the default one, and the candidate chosen for it.
@@ -37,7 +37,7 @@ pub(crate) fn constrained(scenario: &Scenario) -> Vec<&Namespace> {
 }
 
 /// The setting of the default namespace, restricted to members that include the regions which other namespaces need.
-pub(crate) fn reserve<'s>(base: &Setting<'s>) -> Result<Setting<'s>, Invalid> {
+pub(crate) fn reserve<'s>(base: &Setting<'s>) -> Result<Setting<'s>, ValidationError> {
     let mut default = base.clone();
     for namespace in constrained(base.scenario) {
         let setting = setting_of(base, namespace)?;
@@ -143,7 +143,7 @@ pub(crate) fn jurisdiction_cost_ms(base: &Setting<'_>, assignment: &Assignment<'
 
 /// Ranks a namespace's candidates among the chosen members. If none meets the constraints, it tries all of them as voters, then drops the
 /// latency goal and then the losses; the verdict reports what is missed.
-fn relax_until_feasible(setting: &Setting<'_>, voters_max: usize) -> Result<Vec<Ranked>, Invalid> {
+fn relax_until_feasible(setting: &Setting<'_>, voters_max: usize) -> Result<Vec<Ranked>, ValidationError> {
     let larger = Setting {
         counts: (1..=voters_max).filter(|count| setting.counts.contains(count) || *count == voters_max).collect(),
         ..setting.clone()
@@ -155,7 +155,7 @@ fn relax_until_feasible(setting: &Setting<'_>, voters_max: usize) -> Result<Vec<
 }
 
 /// The search space of a namespace, before the members are chosen.
-fn setting_of<'s>(base: &Setting<'s>, namespace: &Namespace) -> Result<Setting<'s>, Invalid> {
+fn setting_of<'s>(base: &Setting<'s>, namespace: &Namespace) -> Result<Setting<'s>, ValidationError> {
     let (scenario, own) = (base.scenario, own_scenario(base.scenario, namespace));
     let workload = own.and_then(|own| own.workload.as_ref());
     let mut setting = Setting {
@@ -201,7 +201,7 @@ fn by_place(setting: &Setting<'_>, candidate: &Candidate) -> Vec<usize> {
     (0..setting.places.names.len()).map(|place| candidate.replicas.iter().filter(|region| **region == place).count()).collect()
 }
 
-fn outside_jurisdiction(namespace: &Namespace) -> Invalid {
+fn outside_jurisdiction(namespace: &Namespace) -> ValidationError {
     let jurisdiction = &namespace.jurisdiction;
     let what =
         format!("`{}` must stay in the jurisdiction {jurisdiction}, and no region that may hold replicas lies there", namespace.name);

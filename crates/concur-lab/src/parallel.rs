@@ -1,19 +1,19 @@
-//! Independent runs on every core, with their results in the order in which they were asked for.
+//! Runs independent tasks on all cores and returns their results in input order.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-/// How far a search is.
+/// The progress of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// Runs that have ended.
+    /// The number of finished runs.
     pub done: usize,
-    /// How many there will be, as far as is known.
+    /// The estimated total number of runs.
     pub of: usize,
 }
 
-/// Does the work for each item, on so many threads.
-pub(crate) fn each<T: Sync, R: Send>(threads: usize, items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+/// Applies `work` to each item on `threads` threads.
+pub(crate) fn parallel_map<T: Sync, R: Send>(threads: usize, items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let take = || {
         let mut done = Vec::new();
@@ -38,11 +38,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_come_in_the_order_of_the_items() {
+    fn results_keep_the_input_order() {
         let items: Vec<usize> = (0..1_000).collect();
         for threads in [1, 2, 7] {
-            assert_eq!(each(threads, &items, |item| item * 2), items.iter().map(|item| item * 2).collect::<Vec<_>>());
+            assert_eq!(parallel_map(threads, &items, |item| item * 2), items.iter().map(|item| item * 2).collect::<Vec<_>>());
         }
-        assert!(each(4, &[] as &[usize], |item| *item).is_empty());
+        assert!(parallel_map(4, &[] as &[usize], |item| *item).is_empty());
     }
 }

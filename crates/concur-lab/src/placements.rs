@@ -4,16 +4,16 @@
 //! the latency after each loss for the best candidates of the first.
 
 use crate::candidate::Candidate;
-use crate::closed_forms::{Distances, Entries, PHASES};
+use crate::closed_forms::{ClientRouting, Distances, PHASES};
 use crate::setting::{DEFAULT_NAMESPACE, MEMBERS_MAX, Setting, score};
 use crate::text::{counted, infeasible, list, ms, time};
-use concur::{DecisionMaking, Invalid};
+use concur::{DecisionMaking, ValidationError};
 use concur_core::{Delay, Phase, QuorumRule, ReplicaSet};
 
 /// The most placements that a search evaluates.
 pub(crate) const PLACEMENTS_MAX: f64 = 400_000.0;
 /// How many candidates of each strategy, quorum and number of replicas are kept.
-const KEPT: usize = 400;
+const SHORTLIST_MAX: usize = 400;
 
 /// A candidate with its latencies by the closed forms.
 #[derive(Debug, Clone, PartialEq)]
@@ -71,7 +71,7 @@ pub(crate) fn placement_count(setting: &Setting<'_>) -> f64 {
 }
 
 /// Explains why [`ranked`] is empty, with the best reachable figure.
-pub(crate) fn explain_infeasible(setting: &Setting<'_>) -> Invalid {
+pub(crate) fn explain_infeasible(setting: &Setting<'_>) -> ValidationError {
     let subject = match (setting.namespace.as_str(), setting.jurisdiction.as_str()) {
         (DEFAULT_NAMESPACE, _) => "no candidate".into(),
         (namespace, "") => format!("no candidate for `{namespace}`"),
@@ -125,7 +125,7 @@ fn shortlist(setting: &Setting<'_>, objective: Objective) -> (Vec<Candidate>, us
     let (mut shortlist, mut evaluated) = (Vec::new(), 0);
     for count in counts(setting) {
         let mut placements = Vec::new();
-        place(&bounds(setting, count), count, &mut Vec::new(), &mut placements);
+        enumerate_placements(&bounds(setting, count), count, &mut Vec::new(), &mut placements);
         let mut done: Vec<(Delay, [usize; 3], Vec<Candidate>)> = Vec::new();
         for &strategy in &setting.strategies {
             let traits = strategy.0.traits;
@@ -156,10 +156,10 @@ fn first_pass(
     let mut kept: Vec<(f64, usize, usize)> = Vec::new();
     let trim = |kept: &mut Vec<(f64, usize, usize)>| {
         kept.sort_by(|a, b| a.0.total_cmp(&b.0).then((a.1, a.2).cmp(&(b.1, b.2))));
-        kept.truncate(KEPT);
+        kept.truncate(SHORTLIST_MAX);
     };
     for (index, replicas) in placements.iter().enumerate().filter(|(_, replicas)| setting.survives_losses(replicas, sizes)) {
-        let entries = Entries::of(setting, replicas, &[]);
+        let entries = ClientRouting::of(setting, replicas, &[]);
         let mut distances = Distances::between(setting, replicas, &[], sizes);
         // One `lead` list serves all namespaces: each takes the first region in which it has a voter.
         let preferred = setting.lead.iter().find(|region| replicas.contains(region));
@@ -176,7 +176,7 @@ fn first_pass(
                 Objective::Mean => kept.push((entries.mean_ms(|entry| distances.operation_ms(setting, template, entry)), index, leader)),
             }
         }
-        if kept.len() > 10 * KEPT {
+        if kept.len() > 10 * SHORTLIST_MAX {
             trim(&mut kept);
         }
     }
@@ -206,15 +206,15 @@ fn bounds(setting: &Setting<'_>, count: usize) -> Vec<(usize, usize, usize)> {
     setting.regions.iter().map(|&region| (region, setting.required[region], most(region))).collect()
 }
 
-fn place(bounds: &[(usize, usize, usize)], left: usize, next: &mut Vec<usize>, all: &mut Vec<Vec<usize>>) {
+fn enumerate_placements(bounds: &[(usize, usize, usize)], remaining: usize, next: &mut Vec<usize>, all: &mut Vec<Vec<usize>>) {
     let required: usize = bounds.iter().map(|(_, least, _)| least).sum();
-    if left == 0 && required == 0 {
+    if remaining == 0 && required == 0 {
         return all.push(next.clone());
     }
-    let Some((&(region, least, most), rest)) = bounds.split_first().filter(|_| required <= left) else { return };
-    for here in (least..=most.min(left)).rev() {
+    let Some((&(region, least, most), rest)) = bounds.split_first().filter(|_| required <= remaining) else { return };
+    for here in (least..=most.min(remaining)).rev() {
         next.extend(std::iter::repeat_n(region, here));
-        place(rest, left - here, next, all);
+        enumerate_placements(rest, remaining - here, next, all);
         next.truncate(next.len() - here);
     }
 }

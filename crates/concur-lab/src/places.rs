@@ -2,7 +2,7 @@
 
 use crate::text::{finding, list, ms, over_limit};
 use concur::regions::{self, identity};
-use concur::{Finding, Invalid, Link, RoundTripSource, RoundTrips, Scenario};
+use concur::{Finding, Link, RoundTripSource, RoundTrips, Scenario, ValidationError};
 use concur_sim::latency::Topology;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The most regions of a scenario.
 pub const REGIONS_MAX: usize = 40;
 /// The round trip between two zones of one region, unless a link gives it.
-const WITHIN: Duration = Duration::from_micros(500);
+const INTRA_REGION_ROUND_TRIP: Duration = Duration::from_micros(500);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
 /// The most unknown round trips that one error lists.
 const UNKNOWN_LISTED_MAX: usize = 10;
@@ -29,20 +29,20 @@ impl Places {
     ///
     /// # Errors
     /// C081 for a pair of regions whose round trip is unknown, C083 for more than [`REGIONS_MAX`] regions.
-    pub fn of(scenario: &Scenario) -> Result<Self, Invalid> {
+    pub fn of(scenario: &Scenario) -> Result<Self, ValidationError> {
         let names = names(scenario)?;
         let (known, mut findings) = (RoundTrips::new(&scenario.system.links), Vec::new());
         let mut between = |a: &String, b: &String| {
             known.between(a, b).map(|round_trip| round_trip.time).unwrap_or_else(|| {
                 if a < b && findings.len() < UNKNOWN_LISTED_MAX {
-                    findings.push(unknown(a, b));
+                    findings.push(unknown_round_trip(a, b));
                 }
-                WITHIN
+                INTRA_REGION_ROUND_TRIP
             })
         };
         let round_trips: Vec<Vec<Duration>> = names.iter().map(|a| names.iter().map(|b| between(a, b)).collect()).collect();
         if !findings.is_empty() {
-            return Err(Invalid { findings });
+            return Err(ValidationError { findings });
         }
         if let Some(longest) = round_trips.iter().flatten().max().filter(|longest| **longest > ROUND_TRIP_MAX) {
             let what = format!("a round trip takes {longest:?}, and the limit is {ROUND_TRIP_MAX:?}");
@@ -131,7 +131,7 @@ fn compare(a: &[f64], b: &[f64]) -> std::cmp::Ordering {
     a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal)
 }
 
-fn names(scenario: &Scenario) -> Result<Vec<String>, Invalid> {
+fn names(scenario: &Scenario) -> Result<Vec<String>, ValidationError> {
     let mut identities = BTreeSet::new();
     let names: Vec<String> = scenario.region_names().filter(|name| identities.insert(identity(name))).cloned().collect();
     if names.len() > REGIONS_MAX {
@@ -140,12 +140,12 @@ fn names(scenario: &Scenario) -> Result<Vec<String>, Invalid> {
     }
     if let Some(name) = names.iter().find(|name| name.trim().is_empty() || name.contains(char::is_control)) {
         let (what, why) = (format!("{name:?} is not a valid name of a region"), "names appear in terminals, tables and comments");
-        return Err(Invalid { findings: vec![finding("C017", "clients", what, why, "use a name of printable characters".into())] });
+        return Err(ValidationError { findings: vec![finding("C017", "clients", what, why, "use a name of printable characters".into())] });
     }
     Ok(names)
 }
 
-fn unknown(a: &str, b: &str) -> Finding {
+fn unknown_round_trip(a: &str, b: &str) -> Finding {
     let guess = [a, b].into_iter().filter(|name| regions::find(name).is_none()).find_map(regions::suggest);
     let guess = guess.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
     let fix = format!(

@@ -6,7 +6,7 @@ mod latencies;
 mod operations;
 
 use crate::comparison::Comparison;
-use crate::race::SearchError;
+use crate::successive_halving::SearchError;
 use concur_viz::{Annotated, ConfirmedCrossovers, Page, Picture, Section};
 
 /// Draws one picture of a comparison.
@@ -40,7 +40,8 @@ impl Comparison<'_> {
     /// The report. Its pictures are those of the default namespace.
     ///
     /// # Errors
-    /// If the simulator refuses a run.
+    ///
+    /// Fails if the simulator rejects a run.
     pub fn report(&self, title: &str) -> Result<Page, SearchError> {
         let draw = |(_, draw): &(&str, Draw)| Ok(Section { picture: draw(self)?, note: String::new() });
         let mut summary = self.verdict();

@@ -168,7 +168,7 @@ impl Recommendation {
         let region = |&(place, share): &(usize, f64)| RegionLatency {
             region: name(place),
             share,
-            nearest_replica: name(candidate.replicas[setting.entry(&candidate.replicas, &[], place).1]),
+            nearest_replica: name(candidate.replicas[setting.nearest_replica(&candidate.replicas, &[], place).1]),
             writes: summary(false, Some(place)),
             reads: summary(true, Some(place)),
         };

@@ -1,14 +1,14 @@
 //! `Search` runs the steps of the lab in order.
 
 use crate::comparison::Comparison;
-use crate::curve::{AXES, Curve, RUNS_EACH, affordable};
+use crate::curve::{AXES, Curve, RUNS_PER_STRATEGY, contenders_within_budget};
 use crate::namespaces::{assign, constrained, reserve};
 use crate::parallel::Progress;
 use crate::placements::{PLACEMENTS_MAX, Ranked, explain_infeasible, placement_count, ranked};
-use crate::race::{Runner, SearchError};
 use crate::setting::Setting;
+use crate::successive_halving::{Runner, SearchError};
 use crate::text::{approximate, over_limit};
-use concur::{Invalid, Scenario};
+use concur::{Scenario, ValidationError};
 use std::sync::OnceLock;
 
 /// About how many runs a search takes, for progress reports: for the default namespace, and for each other one.
@@ -20,7 +20,7 @@ pub struct Search<'s> {
     setting: Setting<'s>,
     runner: Runner<'s>,
     crossovers: bool,
-    ranking: OnceLock<Result<Ranking<'s>, Invalid>>,
+    ranking: OnceLock<Result<Ranking<'s>, ValidationError>>,
 }
 
 /// The result of the closed forms for the default namespace.
@@ -37,7 +37,7 @@ impl<'s> Search<'s> {
     ///
     /// # Errors
     /// As [`Setting::new`].
-    pub fn new(scenario: &'s Scenario) -> Result<Self, Invalid> {
+    pub fn new(scenario: &'s Scenario) -> Result<Self, ValidationError> {
         Ok(Self { setting: Setting::new(scenario)?, runner: Runner::new(), crossovers: true, ranking: OnceLock::new() })
     }
 
@@ -93,7 +93,7 @@ impl<'s> Search<'s> {
     ///
     /// # Errors
     /// C082 if no candidate meets the constraints, with the best reachable figure; C083 if there are too many placements.
-    pub fn provisional(&self) -> Result<(Ranked, usize), Invalid> {
+    pub fn provisional(&self) -> Result<(Ranked, usize), ValidationError> {
         self.ranking().map(|ranking| (ranking.candidates[0].clone(), ranking.evaluated))
     }
 
@@ -104,7 +104,7 @@ impl<'s> Search<'s> {
     pub fn run(self) -> Result<Comparison<'s>, SearchError> {
         let Ranking { setting, candidates, evaluated } = self.ranking()?.clone();
         let Self { setting: unconstrained, runner, crossovers, .. } = self;
-        let curve_runs = if crossovers { RUNS_EACH } else { 0 };
+        let curve_runs = if crossovers { RUNS_PER_STRATEGY } else { 0 };
         runner.expect(RUNS.0 + RUNS.1 * setting.scenario.system.namespaces.len() + curve_runs * setting.strategies.len());
         let standings = runner.race(&setting, &candidates)?;
         let assignments =
@@ -113,7 +113,7 @@ impl<'s> Search<'s> {
         let (curves, flips) = Default::default();
         let mut comparison =
             Comparison { standings, seen: evaluated, close, curves, flips, setting, unconstrained, runner, candidates, assignments };
-        let contenders = affordable(&comparison.standings, comparison.contenders());
+        let contenders = contenders_within_budget(&comparison.standings, comparison.contenders());
         comparison.runner.expect(curve_runs * contenders.len());
         for (axis, measures) in AXES.into_iter().filter(|_| crossovers) {
             let (runner, setting, standings) = (&comparison.runner, &comparison.setting, &comparison.standings);
@@ -126,7 +126,7 @@ impl<'s> Search<'s> {
         Ok(comparison)
     }
 
-    fn ranking(&self) -> Result<&Ranking<'s>, Invalid> {
+    fn ranking(&self) -> Result<&Ranking<'s>, ValidationError> {
         let rank = || {
             // A constrained namespace is ranked with and without its constraint.
             let placements = placement_count(&self.setting) * (1 + 2 * constrained(self.setting.scenario).len()) as f64;

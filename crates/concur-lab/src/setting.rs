@@ -4,8 +4,8 @@ use crate::candidate::Candidate;
 use crate::fault::Fault;
 use crate::places::Places;
 use crate::text::{counted, infeasible, list, ms, over_limit};
-use concur::{DecisionMaking, FailureScenario, Goals, Invalid, Order, Scenario, Timeouts, Workload};
-use concur_core::{Ordering, Phase, nearest};
+use concur::{DecisionMaking, FailureScenario, Goals, Order, Scenario, Timeouts, ValidationError, Workload};
+use concur_core::{Ordering, Phase, nearest_quorum_rtt};
 use std::time::Duration;
 
 /// The numbers of replicas that are tried if the file names none.
@@ -50,7 +50,7 @@ pub struct Setting<'s> {
     pub(crate) members: Option<Vec<usize>>,
     /// The preferred regions of leaders that earlier namespaces have decided.
     pub(crate) lead: Vec<usize>,
-    /// The bits a second between places; 0 is unlimited.
+    /// The bandwidth between places in bits per second; 0 is unlimited.
     pub(crate) bandwidths: Vec<Vec<u64>>,
     /// The round trips in ms.
     pub(crate) ms: Vec<Vec<f64>>,
@@ -67,7 +67,7 @@ impl<'s> Setting<'s> {
     ///
     /// # Errors
     /// If a round trip is unknown, the scenario contradicts itself, or it exceeds a limit.
-    pub fn new(scenario: &'s Scenario) -> Result<Self, Invalid> {
+    pub fn new(scenario: &'s Scenario) -> Result<Self, ValidationError> {
         check_limits(scenario)?;
         let places = Places::of(scenario)?;
         if places.names.is_empty() {
@@ -122,7 +122,7 @@ impl<'s> Setting<'s> {
     }
 
     /// Sets the order that the file states, or a total one if the clients need it.
-    pub(crate) fn set_order(&mut self, stated: Option<Order>, serves_etcd_api: bool) -> Result<(), Invalid> {
+    pub(crate) fn set_order(&mut self, stated: Option<Order>, serves_etcd_api: bool) -> Result<(), ValidationError> {
         let needs_total = serves_etcd_api || self.workload.needs_total_order();
         if needs_total && stated == Some(Order::PerKey) {
             let what = format!("`{}` is ordered per key, and its clients need a total order", self.namespace);
@@ -156,7 +156,7 @@ impl<'s> Setting<'s> {
         let (stated, quorums) = (self.scenario.system.timeouts.heartbeat, candidate.quorum_system());
         let wait = |&from: &usize| {
             let row: Vec<Duration> = candidate.replicas.iter().map(|&to| self.places.round_trips[from][to]).collect();
-            nearest(&quorums, Phase::Fast, &row).saturating_sub(nearest(&quorums, Phase::Accept, &row))
+            nearest_quorum_rtt(&quorums, Phase::Fast, &row).saturating_sub(nearest_quorum_rtt(&quorums, Phase::Accept, &row))
         };
         let has_fast_path = candidate.strategy.0.traits.delay == concur_core::Delay::Fast;
         let wait = candidate.replicas.iter().map(wait).max().filter(|_| has_fast_path).unwrap_or_default();
@@ -202,7 +202,7 @@ fn sorted(mut numbers: Vec<usize>) -> Vec<usize> {
     numbers
 }
 
-fn bandwidths(scenario: &Scenario, places: &Places) -> Result<Vec<Vec<u64>>, Invalid> {
+fn bandwidths(scenario: &Scenario, places: &Places) -> Result<Vec<Vec<u64>>, ValidationError> {
     let count = places.names.len();
     let every_link = scenario.bandwidths.iter().find(|link| link.between.is_none()).map_or(0, |link| link.bits_per_second);
     let mut table: Vec<Vec<u64>> = (0..count).map(|a| (0..count).map(|b| if a == b { 0 } else { every_link }).collect()).collect();
@@ -218,7 +218,7 @@ fn bandwidths(scenario: &Scenario, places: &Places) -> Result<Vec<Vec<u64>>, Inv
     Ok(table)
 }
 
-fn check_limits(scenario: &Scenario) -> Result<(), Invalid> {
+fn check_limits(scenario: &Scenario) -> Result<(), ValidationError> {
     let workloads =
         std::iter::once(&scenario.workload).chain(scenario.namespaces.iter().filter_map(|namespace| namespace.workload.as_ref()));
     let value_bytes = workloads.map(|workload| workload.value_bytes).max().unwrap_or_default();

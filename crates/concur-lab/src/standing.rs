@@ -75,7 +75,7 @@ impl Standing {
         Distribution::new(self.now.iter().flat_map(|trial| &trial.samples).filter(|sample| keep(sample)))
     }
 
-    /// Whether it is worse than another one by no more than a standard error or a tie, over the seeds that both ran with.
+    /// Whether it is worse than `other` by no more than a standard error or a tie, over the seeds that both ran with.
     pub(crate) fn is_as_good_as(&self, other: &Self) -> bool {
         let differences: Vec<f64> = self.scores().iter().zip(other.scores()).map(|(own, other)| own - other).collect();
         mean(&differences) <= standard_error(&differences).max(tie_ms(other.score()))

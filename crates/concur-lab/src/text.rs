@@ -1,6 +1,6 @@
-//! Numbers and lists in sentences, and the findings that refuse a scenario.
+//! Formats numbers and lists for sentences, and builds the findings that reject a scenario.
 
-use concur::{Finding, Invalid, Severity};
+use concur::{Finding, Severity, ValidationError};
 use concur_viz::Unit;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(crate) fn list(items: impl IntoIterator<Item = impl Into<String>>, conjuncti
 }
 
 pub(crate) fn capitalized(text: &str) -> String {
-    text.char_indices().map(|(index, letter)| if index == 0 { letter.to_ascii_uppercase() } else { letter }).collect()
+    text.char_indices().map(|(index, character)| if index == 0 { character.to_ascii_uppercase() } else { character }).collect()
 }
 
 /// "1 replica", "3 replicas".
@@ -50,13 +50,13 @@ pub(crate) fn finding(code: &'static str, field: &str, what: String, why: &str, 
 }
 
 /// No candidate meets the constraints.
-pub(crate) fn infeasible(field: &str, what: String, fix: impl Into<String>) -> Invalid {
+pub(crate) fn infeasible(field: &str, what: String, fix: impl Into<String>) -> ValidationError {
     let why = "the lab recommends only a system that meets every constraint of the file";
-    Invalid { findings: vec![finding("C082", field, what, why, fix.into())] }
+    ValidationError { findings: vec![finding("C082", field, what, why, fix.into())] }
 }
 
 /// The scenario exceeds a limit of the lab.
-pub(crate) fn over_limit(field: &str, what: String, fix: impl Into<String>) -> Invalid {
+pub(crate) fn over_limit(field: &str, what: String, fix: impl Into<String>) -> ValidationError {
     let why = "the lab answers within about a minute and 1 GB";
-    Invalid { findings: vec![finding("C083", field, what, why, fix.into())] }
+    ValidationError { findings: vec![finding("C083", field, what, why, fix.into())] }
 }

@@ -1,4 +1,4 @@
-//! One simulated run of a candidate under the scenario's workload, and what its clients waited.
+//! One simulated run of a candidate under the scenario's workload, and its latencies.
 
 use crate::candidate::Candidate;
 use crate::distribution::{Distribution, Sample};
@@ -8,34 +8,34 @@ use crate::setting::Setting;
 use crate::text::ms;
 use concur::{Freshness, Level, Limits, Network, Order, Volume};
 use concur_kv::Ordering;
-use concur_sim::load::{Clients, Keys, Load, LoadError, Measured, Trouble};
+use concur_sim::load::{Clients, Keys, Load, LoadError, LoadFault, LoadResult};
 use std::time::Duration;
 
-/// What a run differs in from the scenario.
+/// The parameters in which a run may differ from the scenario.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Conditions {
-    /// The share of operations on one key.
+    /// The conflict rate: the share of operations on one hot key.
     pub conflicts: f64,
     /// The share of reads.
     pub reads: f64,
-    /// So many times as many clients, or as high a rate.
+    /// A multiplier for the number of clients, or for the rate.
     pub load: f64,
     /// Regions that are lost from the beginning, with their clients.
     pub lost: Vec<usize>,
-    /// What goes wrong on the way.
-    pub troubles: Vec<Trouble>,
-    /// How long clients work before it counts.
+    /// The faults to inject during the run.
+    pub troubles: Vec<LoadFault>,
+    /// How long the clients run before the measurement begins.
     pub warm_up: Duration,
-    /// How long it lasts after the warm-up.
+    /// The duration of the measurement.
     pub lasts: Duration,
-    /// It ends after so many answers, if that is sooner and the slowest region has had several.
+    /// The run ends early after this many replies, provided that the slowest region has had several.
     pub answers_max: usize,
     /// Whether messages are recorded.
     pub record: bool,
 }
 
 impl Conditions {
-    /// Those of the scenario.
+    /// The scenario's own conditions.
     pub fn of(setting: &Setting<'_>) -> Self {
         let workload = &setting.workload;
         Self {
@@ -51,29 +51,29 @@ impl Conditions {
         }
     }
 
-    /// The same under a fault that lasts for the whole run. Lost regions take their clients with them.
+    /// These conditions with a fault that lasts for the whole run. Lost regions take their clients with them.
     pub fn under(&self, fault: &Fault, candidate: &Candidate) -> Self {
         match fault {
             Fault::Lost(regions) => Self { lost: regions.clone(), ..self.clone() },
-            _ => Self { troubles: fault.troubles(&candidate.replicas, Duration::ZERO, ALWAYS), ..self.clone() },
+            _ => Self { troubles: fault.troubles(&candidate.replicas, Duration::ZERO, FOREVER), ..self.clone() },
         }
     }
 }
 
-/// What a run showed.
+/// The measurements of one run.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Trial {
     /// The mean latency in ms, with each region counted by its share of clients.
     pub mean_ms: f64,
     /// The mean latency of each region's clients, in the order of [`Setting::clients`]; NaN where nothing was answered.
     pub by_region_ms: Vec<f64>,
-    /// Every latency in ms, rising and unweighted.
+    /// Every latency in ms, ascending and unweighted.
     pub latencies_ms: Vec<f64>,
-    /// Answers a second.
+    /// Completed operations per second.
     pub throughput: f64,
-    /// Bytes between regions for each answer.
+    /// Bytes between regions per completed operation.
     pub far_bytes: f64,
-    /// Operations that waited at the end.
+    /// The number of operations still pending at the end.
     pub unanswered: usize,
     /// Every answer with its weight. A client without any answer has one sample, as long as the run.
     pub samples: Vec<Sample>,
@@ -93,15 +93,15 @@ impl Trial {
 }
 
 /// Longer than any run.
-const ALWAYS: Duration = Duration::from_secs(86_400);
-/// The shortest time that clients work before it counts.
+const FOREVER: Duration = Duration::from_secs(86_400);
+/// The shortest warm-up.
 const WARM_UP_MIN: Duration = Duration::from_millis(100);
 
 /// The most operations of a warm-up, unless the slowest region needs longer.
 const WARM_UP_OPERATIONS_MAX: f64 = 150.0;
 /// A longer election timeout of the file is simulated as this one.
 const ELECTION_MAX: Duration = Duration::from_secs(60);
-/// A run ends after so many events, whatever the protocol does.
+/// A run ends after this many events, whatever the protocol does.
 const EVENTS_MAX: u64 = 250_000;
 
 /// Simulates a candidate and summarises the measurements.
@@ -121,7 +121,7 @@ pub fn trial(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditio
     let far = measured.bytes.iter().enumerate().flat_map(|(from, row)| row.iter().enumerate().filter(move |(to, _)| *to != from));
     let answered = (measured.throughput * measured.lasted.as_secs_f64()).max(1.0);
     Ok(Trial {
-        // Where every client is in a lost region, nobody waits.
+        // If every client is in a lost region, there is no latency to measure.
         mean_ms: if load.clients.is_empty() { 0.0 } else { Distribution::new(&samples).mean_ms() },
         by_region_ms: setting.clients.iter().map(region_mean_ms).collect(),
         far_bytes: far.map(|(_, bytes)| *bytes as f64).sum::<f64>() * scale.value_factor / answered,
@@ -136,11 +136,11 @@ pub fn trial(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditio
 /// The simulator's input for a candidate under these conditions. A large workload is scaled down at the same utilisation.
 pub fn load(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Load {
     let (workload, system, scale) = (&setting.workload, &setting.scenario.system, downscale(setting, candidate, conditions));
-    let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(ALWAYS).min(ALWAYS * 100);
+    let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(FOREVER).min(FOREVER * 100);
     let diameter = setting.diameter(candidate);
     let lost: Vec<usize> =
         (0..candidate.replicas.len()).filter(|&replica| conditions.lost.contains(&candidate.replicas[replica])).collect();
-    let is_cut = conditions.troubles.iter().any(|trouble| matches!(trouble, Trouble::Cut { from: Duration::ZERO, .. }));
+    let is_cut = conditions.troubles.iter().any(|trouble| matches!(trouble, LoadFault::Cut { from: Duration::ZERO, .. }));
     let is_healthy = lost.is_empty() && !is_cut;
     // A fault from the beginning only has to be detected, which a short timeout does with fewer events.
     let election = if is_healthy { setting.election_timeout(candidate).min(ELECTION_MAX) } else { WARM_UP_MIN };
@@ -153,7 +153,7 @@ pub fn load(setting: &Setting<'_>, candidate: &Candidate, conditions: &Condition
         Some(leader) if lost.contains(&leader) => Some(setting.leader_without(candidate, &conditions.lost)),
         leader => leader,
     };
-    let down = (!lost.is_empty()).then_some(Trouble::Down { replicas: lost, from: Duration::ZERO, lasts: ALWAYS });
+    let down = (!lost.is_empty()).then_some(LoadFault::Down { replicas: lost, from: Duration::ZERO, lasts: FOREVER });
     // A client stays with its replica, so a token never makes it wait.
     let (level, staleness_bound) = match workload.read_level() {
         Freshness::Strong => (Level::Strong, None),
@@ -203,7 +203,7 @@ fn downscale(setting: &Setting<'_>, candidate: &Candidate, conditions: &Conditio
 }
 
 /// Weights the answers so that each region counts by its share and, in a closed loop, each of its clients equally.
-fn samples(setting: &Setting<'_>, load: &Load, measured: &Measured) -> Vec<Sample> {
+fn samples(setting: &Setting<'_>, load: &Load, measured: &LoadResult) -> Vec<Sample> {
     // A unit is a client in a closed loop and a region in an open one: its place, its weight, and its number of answers.
     let (mut units, mut unit_of): (Vec<(usize, f64, usize)>, Vec<usize>) = Default::default();
     for clients in &load.clients {

@@ -1,4 +1,4 @@
-//! The verdict in sentences: warnings, what to run and where, the latencies, the price, the runner-up, and the crossovers.
+//! The verdict in sentences: warnings, the recommended system, its latencies and costs, the runner-up, and the crossovers.
 
 use crate::comparison::Comparison;
 use crate::curve::{Axis, Crossover};
@@ -34,9 +34,9 @@ impl Comparison<'_> {
 
     fn sentences(&self, recommendations: &[Recommendation]) -> Vec<String> {
         let mut verdict = self.warnings(recommendations);
-        verdict.push(self.what_to_run(recommendations));
+        verdict.push(self.recommendation_sentence(recommendations));
         verdict.extend(self.changed_members());
-        verdict.push(self.what_clients_get(&recommendations[0]));
+        verdict.push(self.latency_sentences(&recommendations[0]));
         if self.best().ranked.candidate.order == Order::PerKey {
             verdict.push(
                 "It orders writes per key: there are no watches, no history and no common revision, and only the native API serves it."
@@ -73,7 +73,7 @@ impl Comparison<'_> {
         (!before.is_empty() && !changes.is_empty()).then(|| format!("Compared with the file's members, this {changes}."))
     }
 
-    fn what_to_run(&self, recommendations: &[Recommendation]) -> String {
+    fn recommendation_sentence(&self, recommendations: &[Recommendation]) -> String {
         let is_alike = recommendations.iter().all(|other| other.regions == recommendations[0].regions);
         let subject = if is_alike { "It" } else { "The default namespace" };
         let candidate = &self.best().ranked.candidate;
@@ -86,7 +86,7 @@ impl Comparison<'_> {
         format!("Run {}. {subject} {tolerated}.", system_phrase(&self.setting, self.best()))
     }
 
-    fn what_clients_get(&self, recommendation: &Recommendation) -> String {
+    fn latency_sentences(&self, recommendation: &Recommendation) -> String {
         let mut text = capitalized(&latency_phrase(recommendation)) + ".";
         let medians =
             recommendation.by_region.iter().filter_map(|region| Some((region.writes.or(region.reads)?.median_ms, &region.region)));

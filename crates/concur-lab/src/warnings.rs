@@ -110,7 +110,7 @@ fn cause_and_remedy(setting: &Setting<'_>, standing: &Standing) -> String {
                 });
             format!("two regions cannot survive the loss of either. {remedy}")
         }
-        _ => "the other replicas are no quorum. `regions_lost = 1` under `[goals]` rules that out.".into(),
+        _ => "the other replicas are not a quorum. `regions_lost = 1` under `[goals]` rules that out.".into(),
     }
 }
 

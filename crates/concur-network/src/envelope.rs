@@ -1,13 +1,13 @@
-//! The messages between replicas of one group: those of the protocol, and those that the replica exchanges for every protocol.
+//! The messages between replicas of one group: protocol messages, and the protocol-independent messages of the replica layer.
 
 use bytes::Bytes;
-use concur_core::wire::encoded_within;
+use concur_core::wire::encode_with_capacity;
 use concur_core::{
     BatchId, BootCount, EncodedEntries, Epoch, Footprint, Frontier, GroupId, Instance, Malformed, ReadId, Reader, Run, Value, Wire,
     wire_enum, wire_struct,
 };
 
-/// The version of the encoding; a receiver refuses any other.
+/// The encoding version; a receiver rejects any other.
 const VERSION: u8 = 1;
 
 /// One message between two replicas of a group.
@@ -26,95 +26,95 @@ pub struct Envelope {
 pub enum Body {
     /// A message of the protocol.
     Protocol(Bytes),
-    /// The sender cannot propose this value and asks the receiver to.
+    /// The sender cannot propose this value, and forwards it to the receiver.
     Forward(Value),
-    /// The sender does not take up a forwarded batch; `leader` may.
-    Declined {
+    /// The sender rejects a forwarded batch; `leader` may accept it.
+    ForwardRejected {
         /// The batch.
         id: BatchId,
         /// The leader, if the sender knows it.
         leader: Option<concur_core::ReplicaId>,
-        /// Whether the sender refused because it was too busy.
+        /// Whether the sender rejected the batch because of overload.
         busy: bool,
     },
-    /// The sender's progress: what it has applied, and what of that is durable.
+    /// The sender's applied and durable frontiers.
     Progress {
-        /// What it has applied.
+        /// The applied frontier.
         executed: Frontier,
-        /// What it has applied and stored durably.
+        /// The applied frontier that is durably stored.
         stored: Frontier,
         /// The incarnation of its disk.
         incarnation: u64,
     },
-    /// The sender's disk has this incarnation and holds nothing yet, or nothing that is verified.
-    /// What the sender said in earlier incarnations no longer holds.
-    HoldsNothing {
+    /// The sender's disk has this incarnation and holds no state yet, or no verified state. Reports from earlier incarnations are invalid.
+    NoDurableState {
         /// The incarnation of its disk.
         incarnation: u64,
     },
-    /// The sender wants a snapshot from the receiver, from this chunk on; `transfer` 0 begins a new transfer.
-    StateWanted {
-        /// The transfer.
+    /// Requests the receiver's snapshot, starting at this chunk; `transfer` 0 starts a new transfer.
+    SnapshotRequest {
+        /// The transfer id.
         transfer: u64,
         /// The next chunk.
         chunk: u64,
     },
     /// A chunk of the sender's snapshot.
-    State(StateChunk),
-    /// The sender does not know that transfer, or no longer: the receiver must begin again.
-    StateGone {
-        /// The transfer.
+    SnapshotChunk(SnapshotChunk),
+    /// The sender does not know this transfer, or has closed it: the receiver must restart.
+    SnapshotGone {
+        /// The transfer id.
         transfer: u64,
     },
-    /// The sender follows: it wants everything that the receiver applies, from here on, until it stops asking.
-    FollowWanted {
-        /// What the sender has applied; `None` if it holds nothing.
+    /// Requests a feed of everything that the receiver applies, for as long as the sender keeps acknowledging it.
+    FeedRequest {
+        /// The sender's applied frontier; `None` if it has no state.
         frontier: Option<Frontier>,
-        /// Whether the feed begins at `frontier`. Otherwise this acknowledges the last part.
-        begins: bool,
+        /// Whether this starts a feed at `frontier`. Otherwise it acknowledges the last part.
+        is_start: bool,
     },
-    /// What the sender has applied, in its order.
+    /// Entries that the sender has applied, in its apply order.
     Feed(Feed),
-    /// The sender no longer keeps what the receiver lacks: the receiver must install a snapshot.
+    /// The sender no longer retains the entries that the receiver lacks: the receiver must install a snapshot.
     FeedGone {},
-    /// The sender does not vote and asks for a frontier at which it may serve reads with this footprint.
-    BarrierWanted {
+    /// A non-voter requests a read barrier: a frontier at which it may serve reads with this footprint.
+    BarrierRequest {
         /// The sender's id for the request.
         id: ReadId,
         /// The keys that the reads touch.
         footprint: Footprint,
     },
-    /// The sender of the request may serve its reads once it has applied `frontier`. `None` if this replica cannot tell: ask again.
-    Barrier {
+    /// The requester may serve its reads once it has applied `frontier`. `None` if no barrier is available, in which case the requester
+    /// retries.
+    BarrierResponse {
         /// The id of the request.
         id: ReadId,
         /// The frontier to apply first.
         frontier: Option<Frontier>,
     },
-    /// The term that the sender shows to clients. Needs feature level 4.
+    /// The term that the sender reports to clients. Needs feature level 4.
     Term {
         /// The term.
         term: u64,
     },
 }
 
-/// A part of what a replica applied, in its order.
+/// One part of a feed: entries that a replica applied, in its apply order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Feed {
-    /// The run of the sender's process. Each run numbers the instances that it applies.
-    pub run: BootCount,
-    /// What must be applied before this part.
-    pub after: After,
+    /// The sender's boot count. Feed numbers count the instances applied since that boot.
+    pub boot: BootCount,
+    /// The position that the receiver must have reached before it applies this part.
+    pub after: FeedPosition,
     /// One more than the number of the last instance in this part.
-    pub through: u64,
+    pub end: u64,
     /// The applied decisions.
-    pub entries: Vec<Fed>,
+    pub entries: Vec<FeedEntry>,
 }
 
-/// What a receiver must have applied before it takes a part of a feed.
+/// The position that a receiver must have reached before it accepts a part of a feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum After {
-    /// The frontier that it asked for. A receiver that has not applied all of it would miss something in between.
+pub enum FeedPosition {
+    /// The requested frontier. A receiver that has not applied all of it would be left with a gap.
     Frontier(Frontier),
     /// The previous part, which ends below this number.
     Number(u64),
@@ -122,7 +122,7 @@ pub enum After {
 
 /// One applied decision, or several consecutive no-ops.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fed {
+pub struct FeedEntry {
     /// The epoch in which it was decided.
     pub epoch: Epoch,
     /// The instances; more than one only for no-ops of the same order.
@@ -135,43 +135,43 @@ pub struct Fed {
 
 /// A chunk of a snapshot taken at one frontier.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StateChunk {
-    /// The transfer.
+pub struct SnapshotChunk {
+    /// The transfer id.
     pub transfer: u64,
-    /// The number of the chunk, from 0.
+    /// The chunk index, from 0.
     pub chunk: u64,
-    /// Whether it is the last.
+    /// Whether this is the last chunk.
     pub last: bool,
-    /// Entries of the durable image, in key order.
+    /// State entries, in key order.
     pub entries: Vec<(Bytes, Bytes)>,
 }
 
-/// A [`StateChunk`] whose entries stay encoded. On the wire the two are the same.
+/// A [`SnapshotChunk`] whose entries stay encoded. Both have the same wire format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedChunk {
-    /// The transfer.
+    /// The transfer id.
     pub transfer: u64,
-    /// The number of the chunk, from 0.
+    /// The chunk index, from 0.
     pub chunk: u64,
-    /// Whether it is the last.
+    /// Whether this is the last chunk.
     pub last: bool,
-    /// Entries of the durable image, in key order.
+    /// State entries, in key order.
     pub entries: EncodedEntries,
 }
 
 impl EncodedChunk {
-    /// That of [`Body::State`].
+    /// The wire tag of [`Body::SnapshotChunk`].
     const TAG: u8 = 5;
 
-    /// An encoded envelope with this chunk.
+    /// Encodes an envelope that contains this chunk.
     pub fn encode(&self, group: GroupId, epoch: Epoch) -> Bytes {
-        encoded_within(64 + self.entries.size_bytes(), |out| {
+        encode_with_capacity(64 + self.entries.size_bytes(), |out| {
             ((VERSION, group), (epoch, Self::TAG)).put(out);
             self.put(out);
         })
     }
 
-    /// The chunk in an encoded envelope, if that is a well-formed one of this group and has a chunk.
+    /// Decodes the chunk in an envelope; `None` unless the envelope is well-formed, belongs to `group` and contains a chunk.
     pub fn decode(bytes: &Bytes, group: GroupId) -> Option<Self> {
         let mut r = Reader::new(bytes.clone());
         let (start, (_, tag)) = <((u8, GroupId), (Epoch, u8))>::get(&mut r).ok()?;
@@ -179,16 +179,16 @@ impl EncodedChunk {
     }
 }
 
-impl From<StateChunk> for EncodedChunk {
-    fn from(StateChunk { transfer, chunk, last, entries }: StateChunk) -> Self {
+impl From<SnapshotChunk> for EncodedChunk {
+    fn from(SnapshotChunk { transfer, chunk, last, entries }: SnapshotChunk) -> Self {
         Self { transfer, chunk, last, entries: entries.into_iter().collect() }
     }
 }
 
 impl Envelope {
-    /// The encoding, behind its version byte.
+    /// Encodes the envelope, prefixed with the version byte.
     pub fn encode(&self) -> Bytes {
-        encoded_within(64 + self.body.size_bytes(), |out| {
+        encode_with_capacity(64 + self.body.size_bytes(), |out| {
             out.push(VERSION);
             self.group.put(out);
             self.epoch.put(out);
@@ -207,7 +207,7 @@ impl Envelope {
         Ok(envelope)
     }
 
-    /// The group that an encoded one is for, whatever version it is of: several groups share a link.
+    /// The destination group of an encoded envelope of any version. Several groups share one link.
     pub fn group_of(bytes: &Bytes) -> Option<GroupId> {
         let mut r = Reader::new(bytes.clone());
         r.byte().ok()?;
@@ -216,67 +216,67 @@ impl Envelope {
 }
 
 impl Body {
-    /// About how many bytes the encoding takes.
+    /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Protocol(message) => message.len(),
             Self::Forward(value) => value.size_bytes(),
-            Self::State(chunk) => chunk.entries.iter().map(|(key, value)| key.len() + value.len() + 8).sum(),
-            Self::Feed(feed) => feed.entries.iter().map(Fed::size_bytes).sum(),
-            Self::Declined { .. }
+            Self::SnapshotChunk(chunk) => chunk.entries.iter().map(|(key, value)| key.len() + value.len() + 8).sum(),
+            Self::Feed(feed) => feed.entries.iter().map(FeedEntry::size_bytes).sum(),
+            Self::ForwardRejected { .. }
             | Self::Progress { .. }
-            | Self::HoldsNothing { .. }
-            | Self::StateWanted { .. }
-            | Self::StateGone { .. }
-            | Self::FollowWanted { .. }
+            | Self::NoDurableState { .. }
+            | Self::SnapshotRequest { .. }
+            | Self::SnapshotGone { .. }
+            | Self::FeedRequest { .. }
             | Self::FeedGone {}
-            | Self::BarrierWanted { .. }
-            | Self::Barrier { .. }
+            | Self::BarrierRequest { .. }
+            | Self::BarrierResponse { .. }
             | Self::Term { .. } => 64,
         }
     }
 }
 
-impl Fed {
-    /// About how many bytes it takes in memory and on the wire.
+impl FeedEntry {
+    /// The approximate size in memory and on the wire.
     pub fn size_bytes(&self) -> usize {
         32 + self.value.size_bytes() + self.order.len()
     }
 
-    /// Appends the next applied decision if it is one more no-op of this run; false if it is not.
-    pub fn take_up(&mut self, next: &Fed) -> bool {
-        let behind = Instance { number: self.run.first.number.saturating_add(self.run.count), ..self.run.first };
-        let alike = self.value.is_noop() && next.value.is_noop() && self.epoch == next.epoch && self.order == next.order;
-        let goes_on = alike && next.run.first == behind;
-        self.run.count += if goes_on { next.run.count } else { 0 };
-        goes_on
+    /// Merges `next` into this entry if it continues this run of no-ops, and returns whether it did.
+    pub fn try_merge(&mut self, next: &FeedEntry) -> bool {
+        let successor = Instance { number: self.run.first.number.saturating_add(self.run.count), ..self.run.first };
+        let is_same_noop = self.value.is_noop() && next.value.is_noop() && self.epoch == next.epoch && self.order == next.order;
+        let is_contiguous = is_same_noop && next.run.first == successor;
+        self.run.count += if is_contiguous { next.run.count } else { 0 };
+        is_contiguous
     }
 
-    /// The decisions, one instance each.
-    pub fn each(self) -> impl Iterator<Item = Fed> {
-        self.run.instances().map(move |instance| Fed { run: instance.into(), ..self.clone() })
+    /// Splits the entry into one entry per instance.
+    pub fn split(self) -> impl Iterator<Item = FeedEntry> {
+        self.run.instances().map(move |instance| FeedEntry { run: instance.into(), ..self.clone() })
     }
 }
 
-wire_struct!(Feed { run, after, through, entries });
-wire_enum!(After { 0 => Frontier(frontier), 1 => Number(number) });
-wire_struct!(Fed { epoch, run, value, order });
+wire_struct!(Feed { boot, after, end, entries });
+wire_enum!(FeedPosition { 0 => Frontier(frontier), 1 => Number(number) });
+wire_struct!(FeedEntry { epoch, run, value, order });
 wire_struct!(EncodedChunk { transfer, chunk, last, entries });
-wire_struct!(StateChunk { transfer, chunk, last, entries });
+wire_struct!(SnapshotChunk { transfer, chunk, last, entries });
 wire_enum!(Body {
     0 => Protocol(message),
     1 => Forward(value),
-    2 => Declined { id, leader, busy },
+    2 => ForwardRejected { id, leader, busy },
     3 => Progress { executed, stored, incarnation },
-    4 => StateWanted { transfer, chunk },
-    5 => State(chunk),
-    6 => StateGone { transfer },
-    7 => FollowWanted { frontier, begins },
+    4 => SnapshotRequest { transfer, chunk },
+    5 => SnapshotChunk(chunk),
+    6 => SnapshotGone { transfer },
+    7 => FeedRequest { frontier, is_start },
     8 => Feed(feed),
     9 => FeedGone {},
-    10 => BarrierWanted { id, footprint },
-    11 => Barrier { id, frontier },
-    12 => HoldsNothing { incarnation },
+    10 => BarrierRequest { id, footprint },
+    11 => BarrierResponse { id, frontier },
+    12 => NoDurableState { incarnation },
     13 => Term { term },
 });
 
@@ -285,15 +285,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encoded_chunk_is_a_state_chunk_on_the_wire() {
-        let chunk = StateChunk { transfer: 9, chunk: 300, last: true, entries: vec![("key".into(), "value".into())] };
-        let bytes = Envelope { group: GroupId(1), epoch: Epoch(2), body: Body::State(chunk.clone()) }.encode();
+    fn encoded_chunk_matches_snapshot_chunk_on_the_wire() {
+        let chunk = SnapshotChunk { transfer: 9, chunk: 300, last: true, entries: vec![("key".into(), "value".into())] };
+        let bytes = Envelope { group: GroupId(1), epoch: Epoch(2), body: Body::SnapshotChunk(chunk.clone()) }.encode();
         assert_eq!(EncodedChunk::from(chunk.clone()).encode(GroupId(1), Epoch(2)), bytes);
         assert_eq!([1, 2].map(|group| EncodedChunk::decode(&bytes, GroupId(group))), [Some(chunk.into()), None]);
     }
 
     #[test]
-    fn envelope_round_trips_and_refuses_truncations() {
+    fn envelope_round_trips_and_rejects_truncation() {
         let body = Body::Forward(Value::Noop);
         let envelope = Envelope { group: GroupId(3), epoch: Epoch(1), body };
         let bytes = envelope.encode();

@@ -1,12 +1,12 @@
-//! How replicas send messages: to whom ([`Volume`]) and in which envelope ([`Envelope`]).
+//! Messaging between replicas: the choice of receivers ([`Volume`]) and the message format ([`Envelope`]).
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! Internal: only the items that public crates such as `concur` re-export are stable.
 //!
 //! Links carry envelopes as bytes and may lose, duplicate, delay and reorder them. This crate opens no socket: the server and the simulator
-//! carry the bytes.
+//! transport the bytes.
 
 mod envelope;
 mod volume;
 
-pub use envelope::{After, Body, EncodedChunk, Envelope, Fed, Feed, StateChunk};
+pub use envelope::{Body, EncodedChunk, Envelope, Feed, FeedEntry, FeedPosition, SnapshotChunk};
 pub use volume::Volume;

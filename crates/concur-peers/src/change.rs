@@ -1,20 +1,20 @@
-//! The changes of a configuration, and the reasons to refuse one.
+//! Configuration changes, and the errors that reject them.
 
-use crate::configuration::{ASKED_LEVEL, TEXT_BYTES_MAX};
+use crate::configuration::{OPERATOR_CHANGE_LEVEL, TEXT_BYTES_MAX};
 use crate::{Configuration, Member, Role};
 use concur_core::{Epoch, Phase, QuorumRule, REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy, wire_enum, wire_struct};
 
-/// One step from a configuration to the next.
+/// A change from one configuration to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Change {
     /// A member joins as an observer. If it `votes`, the group promotes it to a voter as soon as it has caught up.
     Add {
         /// The new member.
         newcomer: Newcomer,
-        /// Whether it is to vote.
+        /// Whether to promote it to a voter.
         votes: bool,
     },
-    /// A member leaves.
+    /// Removes a member.
     Remove {
         /// The member.
         id: ReplicaId,
@@ -23,40 +23,40 @@ pub enum Change {
     Promote {
         /// The observer.
         id: ReplicaId,
-        /// The incarnation of its disk, which the observer tells those whom it follows.
+        /// The incarnation of its disk, which the observer reports to the members that it follows.
         incarnation: u64,
     },
-    /// A voter becomes an observer, and the group promotes it again as soon as it has caught up, whatever the incarnation of its disk. A
-    /// voter that lost its disk is rebuilt this way, and one that is absent no longer holds back log truncation.
+    /// Demotes a voter to an observer. The group promotes it again once it has caught up, with any disk incarnation. This rebuilds a voter
+    /// that lost its disk, and stops an absent voter from blocking log truncation.
     Rebuild {
         /// The voter.
         id: ReplicaId,
     },
-    /// A member joins and takes the place of another as soon as it has caught up.
+    /// Adds a member that replaces another as soon as it has caught up.
     Replace {
-        /// The member that leaves.
+        /// The member to replace.
         id: ReplicaId,
         /// The new member.
         newcomer: Newcomer,
     },
-    /// A member's vote gets another weight.
+    /// Changes the weight of a member's vote.
     Weigh {
         /// The member.
         id: ReplicaId,
         /// The weight.
         weight: u64,
     },
-    /// This voter leads the next epoch first.
+    /// Transfers leadership: this voter is the first leader of the next epoch.
     Lead {
         /// The voter.
         id: ReplicaId,
     },
-    /// The group decides by another strategy from the next epoch on.
+    /// Switches the group to another strategy from the next epoch on.
     Switch {
         /// Its name in the registry.
         strategy: String,
     },
-    /// A member has other addresses.
+    /// Changes a member's addresses.
     Move {
         /// The member.
         id: ReplicaId,
@@ -65,17 +65,17 @@ pub enum Change {
         /// The address for clients, or empty.
         client: String,
     },
-    /// The members may use what this feature level brings. The voters propose this themselves once every member's program knows the level.
+    /// Raises the group's feature level. The voters propose this automatically once every member's release supports the level.
     Raise {
         /// The level.
         level: u32,
     },
-    /// The next epoch has the proposer's configuration. Founders do this by themselves if their member lists spell the addresses
-    /// differently, so that all show one cluster id.
+    /// Adopts the proposer's configuration for the next epoch. Founding members propose this automatically if their member lists spell the
+    /// addresses differently, so that all report the same cluster id.
     Confirm,
 }
 
-/// A member that is to join.
+/// A member to add.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Newcomer {
     /// Its name.
@@ -88,40 +88,40 @@ pub struct Newcomer {
     pub region: String,
 }
 
-/// Why a change is refused. A refused change has no effect.
+/// The reason why a change was rejected. A rejected change has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ChangeError {
     /// The configuration has no such member.
     #[error("there is no member {who}; `concur members` lists the members")]
     NoMember {
-        /// The name or number that was asked for.
+        /// The requested name or number.
         who: String,
     },
     /// Another member has that name.
-    #[error("there is a member named {name} already; choose another name, or `concur member replace {name}` if its disk was lost")]
+    #[error("a member named {name} already exists; choose another name, or run `concur member replace {name}` if its disk was lost")]
     NameTaken {
         /// The name.
         name: String,
     },
     /// Another member has that peer address.
-    #[error("the peer address {address} is {name}'s; two members cannot be reached at one address")]
+    #[error("the peer address {address} is already used by {name}; each member needs its own address")]
     AddressTaken {
         /// The address.
         address: String,
-        /// The member that has it.
+        /// The member that uses it.
         name: String,
     },
     /// A name or address is empty or too long.
-    #[error("{what} is empty or too long; {TEXT_BYTES_MAX} bytes are the most")]
+    #[error("{what} is empty or too long; the limit is {TEXT_BYTES_MAX} bytes")]
     BadText {
-        /// Which one.
+        /// The invalid field.
         what: String,
     },
-    /// The configuration has no free number.
-    #[error("there are {REPLICAS_MAX} members, and no more can be numbered; remove one first")]
+    /// The configuration has no free replica id.
+    #[error("the group has reached its limit of {REPLICAS_MAX} members; remove one first")]
     Full,
     /// The change would leave no voter.
-    #[error("{name} is the only voter: without it nobody could decide anything; add another voter first")]
+    #[error("{name} is the only voter, and the group cannot commit without one; add another voter first")]
     LastVoter {
         /// The only voter.
         name: String,
@@ -129,17 +129,17 @@ pub enum ChangeError {
     /// The change would change nothing.
     #[error("nothing would change: {what}")]
     Same {
-        /// What is already so.
+        /// The condition that already holds.
         what: String,
     },
-    /// The change needs a voter, and this member is none.
-    #[error("{name} does not vote; promote it first")]
+    /// The change needs a voter, and this member is not a voter.
+    #[error("{name} is not a voter; promote it first")]
     NoVoter {
         /// The member.
         name: String,
     },
-    /// This member has not heard from the observer and does not know the incarnation of its disk.
-    #[error("{name} has not shown itself yet, so nobody knows which disk it votes with; start it, and promote it once it follows")]
+    /// This member has had no contact with the observer, and does not know its disk incarnation.
+    #[error("{name} has not connected yet, so its disk incarnation is unknown; start it, and promote it once it has caught up")]
     NotSeen {
         /// The observer.
         name: String,
@@ -151,139 +151,142 @@ pub enum ChangeError {
         strategy: String,
     },
     /// The strategy supports only equal votes, and the weights differ.
-    #[error("{strategy} counts every vote as one, and the members' weights differ; its quorums are proved for equal votes")]
+    #[error("{strategy} counts every vote as one, but the members' weights differ; its quorums are proven only for equal votes")]
     Weights {
         /// The strategy.
         strategy: String,
     },
     /// The weight is out of range.
-    #[error("a weight lies between 1 and {}; {weight} does not", u32::MAX)]
+    #[error("a weight must be between 1 and {}; got {weight}", u32::MAX)]
     BadWeight {
         /// The weight.
         weight: u64,
     },
     /// The strategy has no leader.
-    #[error("{strategy} has no leader that could be moved")]
+    #[error("{strategy} has no leader, so leadership cannot be transferred")]
     NoLeader {
         /// The strategy.
         strategy: String,
     },
-    /// The quorum sizes that the user chose do not suit the next voters.
-    #[error("the quorum sizes that were chosen for {voters} voters do not fit: {why}; the change would need other sizes")]
+    /// The custom quorum sizes are invalid for the next voters.
+    #[error("the custom quorum sizes are invalid for {voters} voters: {why}; the change needs different sizes")]
     Sizes {
-        /// How many voters there would be.
+        /// The resulting number of voters.
         voters: u64,
-        /// What does not suit.
+        /// The reason.
         why: String,
     },
-    /// Too few of the next voters can be reached and have caught up.
+    /// Too few of the next voters are reachable and caught up.
     #[error(
-        "the next voters could not form a quorum: of {voters}, only {close} can be reached and have caught up; start the missing ones or \
-         wait until they have caught up"
+        "the next voters could not form a quorum: of {voters}, only {close} are reachable and caught up; start the missing ones or wait until they have caught up"
     )]
     NoQuorum {
         /// The next voters.
         voters: String,
-        /// Those of them that can be reached and have caught up.
+        /// The next voters that are reachable and caught up.
         close: String,
     },
     /// The member lags too far.
-    #[error("{name} lags by {lag} decisions; ask again when it has caught up")]
+    #[error("{name} lags by {lag} decisions; retry when it has caught up")]
     Behind {
         /// The member.
         name: String,
-        /// How many decisions it lacks; if its position is unknown, how many there are.
+        /// The number of decisions that it lacks, or the total if its position is unknown.
         lag: u64,
     },
-    /// Another change is not finished.
-    #[error("another change is under way: {what}; one happens at a time, so ask again when it is done")]
+    /// Another change is in progress.
+    #[error("another change is in progress: {what}; changes run one at a time, so retry when it has finished")]
     UnderWay {
         /// The other change.
         what: String,
     },
     /// Another change was decided first, so this one has no effect.
-    #[error("another change came first: the group is in epoch {} now; look at it and ask again", epoch.0)]
+    #[error("another change was committed first: the group is now in epoch {}; check the configuration and retry", epoch.0)]
     Superseded {
-        /// The epoch that the other change began.
+        /// The epoch that the other change started.
         epoch: Epoch,
     },
-    /// The configuration file fixes the members.
-    #[error("this system's members are static; `peer_management = \"dynamic\"` in its configuration lets them change")]
+    /// The configuration file declares static membership.
+    #[error("this system's membership is static; set `peer_management = \"dynamic\"` in its configuration to allow changes")]
     Static,
-    /// The change must be sent to a member that votes.
-    #[error("this member has no vote, or none yet; ask one that votes")]
+    /// The change must be sent to a voter.
+    #[error("this member is not a voter, or not yet; send the request to a voter")]
     NotIn,
 }
 
 /// The result of a change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// It was decided and led to this configuration.
+    /// The change was committed and produced this configuration.
     Done(Configuration),
-    /// It was refused and had no effect.
+    /// The change was rejected and had no effect.
     Refused(ChangeError),
 }
 
-fn is_weight(weight: u64) -> bool {
+fn is_valid_weight(weight: u64) -> bool {
     (1..=u64::from(u32::MAX)).contains(&weight)
 }
 
 impl Configuration {
-    /// Builds the configuration that `change` leads to. `strategy` finds a strategy by name.
+    /// Builds the configuration that results from `change`. `strategy` looks up a strategy by name.
+    ///
+    /// # Errors
+    ///
+    /// A [`ChangeError`] if the change is invalid, has no effect, or would produce an invalid configuration.
     pub fn next(&self, change: &Change, strategy: impl Fn(&str) -> Option<Strategy>) -> Result<Configuration, ChangeError> {
         let mut next = self.clone();
-        // The first leader of this epoch may not lead any more, so the next one names a first leader only if the change does.
+        // This epoch's first leader may no longer lead, so the next epoch has a first leader only if the change names one.
         (next.epoch, next.first, next.chosen) = (Epoch(self.epoch.0 + 1), None, false);
         match change {
             Change::Add { newcomer, votes } => {
                 let role = if *votes { Role::Promised { replaces: None } } else { Role::Observer };
-                next.admit(newcomer, role)?;
+                next.add_member(newcomer, role)?;
             }
             Change::Replace { id, newcomer } => {
-                let role = self.known(*id)?.role;
-                // Whoever replaces an observer becomes an observer.
+                let role = self.require_member(*id)?.role;
+                // An observer's replacement is also an observer.
                 let role = if role == Role::Observer { Role::Observer } else { Role::Promised { replaces: Some(*id) } };
                 if role == Role::Observer {
                     next.members.retain(|member| member.id != *id);
                 }
-                next.admit(newcomer, role)?;
+                next.add_member(newcomer, role)?;
             }
             Change::Remove { id } => {
-                let name = self.known(*id)?.name.clone();
+                let name = self.require_member(*id)?.name.clone();
                 next.members.retain(|member| member.id != *id);
                 if next.voters().is_empty() {
                     return Err(ChangeError::LastVoter { name });
                 }
-                next.forget_replaced(*id);
+                next.cancel_replacement(*id);
             }
             Change::Promote { id, incarnation } => next.promote(*id, *incarnation)?,
             Change::Rebuild { id } => {
-                let name = self.known(*id)?.name.clone();
-                let member = next.known_mut(*id)?;
+                let name = self.require_member(*id)?.name.clone();
+                let member = next.require_member_mut(*id)?;
                 (member.role, member.incarnation) = (Role::Promised { replaces: None }, 0);
                 if next.voters().is_empty() {
                     return Err(ChangeError::LastVoter { name });
                 }
             }
             Change::Weigh { id, weight } => {
-                if !is_weight(*weight) {
+                if !is_valid_weight(*weight) {
                     return Err(ChangeError::BadWeight { weight: *weight });
                 }
-                let member = next.known_mut(*id)?;
+                let member = next.require_member_mut(*id)?;
                 if member.weight == *weight {
-                    return Err(ChangeError::Same { what: format!("the vote of {} weighs {weight}", member.name) });
+                    return Err(ChangeError::Same { what: format!("{} already has weight {weight}", member.name) });
                 }
                 member.weight = *weight;
             }
             Change::Lead { id } => {
-                let member = self.known(*id)?;
+                let member = self.require_member(*id)?;
                 if !member.role.votes() {
                     return Err(ChangeError::NoVoter { name: member.name.clone() });
                 }
                 (next.first, next.chosen) = (Some(*id), true);
             }
             Change::Switch { strategy: name } if *name == self.strategy => {
-                return Err(ChangeError::Same { what: format!("the strategy is {name}") });
+                return Err(ChangeError::Same { what: format!("the strategy is already {name}") });
             }
             Change::Switch { strategy: name } => {
                 next.strategy.clone_from(name);
@@ -292,7 +295,7 @@ impl Configuration {
             Change::Move { id, peer, client } => {
                 check_text("the peer address", peer)?;
                 next.check_address(peer, Some(*id))?;
-                let member = next.known_mut(*id)?;
+                let member = next.require_member_mut(*id)?;
                 (member.peer, member.client) = (peer.clone(), client.clone());
             }
             Change::Raise { level } if *level <= self.level => {
@@ -302,35 +305,35 @@ impl Configuration {
             Change::Confirm => {}
         }
         next.record_removals(self);
-        if self.level < ASKED_LEVEL {
-            // Until then only the number of the epoch says whether anybody asked for a change.
+        if self.level < OPERATOR_CHANGE_LEVEL {
+            // Below that level, only the epoch number shows whether an operator has requested a change.
             next.asked = if self.epoch.0 > u64::from(self.level) { self.epoch } else { Epoch(0) };
         }
         if !matches!(change, Change::Raise { .. }) {
             next.asked = next.epoch;
         }
-        if next.level < ASKED_LEVEL {
+        if next.level < OPERATOR_CHANGE_LEVEL {
             (next.asked, next.chosen) = (Epoch(0), false);
         }
-        next.check(change, strategy)
+        next.validate(change, strategy)
     }
 
-    /// This configuration, which follows `before`, if its members began it by themselves and no operator asked for it.
+    /// Marks this successor of `before` as initiated by the members rather than by an operator.
     #[must_use]
-    pub fn unasked(mut self, before: &Self) -> Self {
-        if before.level >= ASKED_LEVEL {
+    pub fn into_automatic(mut self, before: &Self) -> Self {
+        if before.level >= OPERATOR_CHANGE_LEVEL {
             self.asked = before.asked;
         }
         self.chosen = false;
         self
     }
 
-    /// Checks what holds for every configuration, whatever changed.
-    fn check(mut self, change: &Change, strategy: impl Fn(&str) -> Option<Strategy>) -> Result<Configuration, ChangeError> {
+    /// Checks the invariants of every configuration, regardless of the change.
+    fn validate(mut self, change: &Change, strategy: impl Fn(&str) -> Option<Strategy>) -> Result<Configuration, ChangeError> {
         let missing = || ChangeError::NoStrategy { strategy: self.strategy.clone() };
         let strategy = strategy(&self.strategy).ok_or_else(missing)?;
         let traits = strategy.traits;
-        self.fits(&strategy)?;
+        self.check_strategy(&strategy)?;
         if matches!(change, Change::Lead { .. }) && !traits.has_leader {
             return Err(ChangeError::NoLeader { strategy: traits.title.into() });
         }
@@ -340,101 +343,105 @@ impl Configuration {
         Ok(self)
     }
 
-    /// Whether the voters can decide by `strategy` at all, and if not, why.
-    pub fn fits(&self, strategy: &Strategy) -> Result<(), ChangeError> {
+    /// Checks that the voters can run `strategy`.
+    ///
+    /// # Errors
+    ///
+    /// A [`ChangeError`] if there is no voter, or if the weights or custom quorum sizes are invalid for the strategy.
+    pub fn check_strategy(&self, strategy: &Strategy) -> Result<(), ChangeError> {
         let (traits, voters) = (strategy.traits, self.voters());
         if voters.is_empty() {
             return Err(ChangeError::LastVoter { name: self.members.first().map_or_else(String::new, |member| member.name.clone()) });
         }
-        if let Some(member) = self.members.iter().find(|member| !is_weight(member.weight)) {
+        if let Some(member) = self.members.iter().find(|member| !is_valid_weight(member.weight)) {
             return Err(ChangeError::BadWeight { weight: member.weight });
         }
         if self.will_be_weighted() && !traits.has_leader {
             return Err(ChangeError::Weights { strategy: traits.title.into() });
         }
-        self.sizes_fit(strategy)?;
-        // A promised vote must still fit when it is granted, and nobody asks again then.
-        self.with_promises_kept().sizes_fit(strategy)
+        self.check_quorum_sizes(strategy)?;
+        // Pending promotions must also be valid, because they happen automatically.
+        self.with_pending_promotions().check_quorum_sizes(strategy)
     }
 
-    /// Whether the chosen quorum sizes, if there are any, suit the voters.
-    fn sizes_fit(&self, strategy: &Strategy) -> Result<(), ChangeError> {
+    /// Checks the custom quorum sizes, if there are any, against the voters.
+    fn check_quorum_sizes(&self, strategy: &Strategy) -> Result<(), ChangeError> {
         let Some((prepare, accept, fast)) = self.counts else { return Ok(()) };
         let (quorums, voters) = (self.quorums(strategy), self.voters().len());
         let too_large = [Phase::Prepare, Phase::Accept].into_iter().any(|phase| quorums.size(phase) > voters);
         // `System::validate` reports the same as C020.
         let others: &[Phase] = if strategy.prepares_meet { &[Phase::Prepare, Phase::Accept] } else { &[Phase::Accept] };
-        let apart = others.iter().find_map(|&phase| quorums.disjoint(Phase::Prepare, phase));
-        let own = (strategy.quorums)(self.voters()).rule;
-        let why = match (apart, own) {
-            _ if self.will_be_weighted() => "they count every vote as one, and the members' weights differ".into(),
-            (Some((a, b)), _) => format!("{a:?} and {b:?} would never meet"),
-            _ if too_large => "a quorum would be larger than all voters together".into(),
+        let disjoint = others.iter().find_map(|&phase| quorums.disjoint(Phase::Prepare, phase));
+        let default_rule = (strategy.quorums)(self.voters()).rule;
+        let why = match (disjoint, default_rule) {
+            _ if self.will_be_weighted() => "they count every vote as one, but the members' weights differ".into(),
+            (Some((a, b)), _) => format!("the quorums {a:?} and {b:?} do not intersect"),
+            _ if too_large => "a quorum would exceed the number of voters".into(),
             (_, QuorumRule::Counts { prepare: p, accept: a, fast: f }) if [p, a, f].map(|size| size as u64) != [prepare, accept, fast] => {
-                format!("{} is proved for {p}, {a} and {f} alone", strategy.traits.title)
+                format!("{} is proven only for sizes {p}, {a} and {f}", strategy.traits.title)
             }
             _ => return Ok(()),
         };
         Err(ChangeError::Sizes { voters: voters as u64, why })
     }
 
-    /// This configuration once every promised member votes.
-    fn with_promises_kept(&self) -> Self {
-        let mut kept = self.clone();
-        for id in self.everyone().iter() {
-            let promised = kept.member(id).is_some_and(|member| matches!(member.role, Role::Promised { .. }));
+    /// This configuration after all pending promotions.
+    fn with_pending_promotions(&self) -> Self {
+        let mut promoted = self.clone();
+        for id in self.member_ids().iter() {
+            let promised = promoted.member(id).is_some_and(|member| matches!(member.role, Role::Promised { .. }));
             if promised {
                 // The member's real incarnation is known only when it is promoted; any value serves here.
-                let _ = kept.promote(id, 1);
+                let _ = promoted.promote(id, 1);
             }
         }
-        kept
+        promoted
     }
 
-    /// Why this configuration, as the next one, could not decide if only the members in `close` can be reached and have caught up.
-    pub fn blocked(&self, strategy: &Strategy, close: ReplicaSet) -> Option<ChangeError> {
+    /// The error to report if the reachable, caught-up members in `close` do not form a quorum of this configuration.
+    pub fn quorum_error(&self, strategy: &Strategy, close: ReplicaSet) -> Option<ChangeError> {
         let (quorums, close) = (self.quorums(strategy), close.intersection(self.voters()));
-        let enough = quorums.is_quorum(Phase::Prepare, close) && quorums.is_quorum(Phase::Accept, close);
+        let has_quorum = quorums.is_quorum(Phase::Prepare, close) && quorums.is_quorum(Phase::Accept, close);
         let names = |set: ReplicaSet| {
             let names: Vec<&str> = self.members.iter().filter(|m| set.contains(m.id)).map(|m| m.name.as_str()).collect();
             if names.is_empty() { "none".into() } else { names.join(", ") }
         };
-        (!enough).then(|| ChangeError::NoQuorum { voters: names(quorums.voters), close: names(close) })
+        (!has_quorum).then(|| ChangeError::NoQuorum { voters: names(quorums.voters), close: names(close) })
     }
 
-    fn known(&self, id: ReplicaId) -> Result<&Member, ChangeError> {
+    fn require_member(&self, id: ReplicaId) -> Result<&Member, ChangeError> {
         self.member(id).ok_or_else(|| ChangeError::NoMember { who: id.to_string() })
     }
 
-    fn known_mut(&mut self, id: ReplicaId) -> Result<&mut Member, ChangeError> {
+    fn require_member_mut(&mut self, id: ReplicaId) -> Result<&mut Member, ChangeError> {
         self.members.iter_mut().find(|member| member.id == id).ok_or_else(|| ChangeError::NoMember { who: id.to_string() })
     }
 
-    /// The numbers that no member has, the longest unused first.
-    fn free_numbers(&self) -> impl DoubleEndedIterator<Item = ReplicaId> {
-        let (taken, last) = (self.everyone(), self.last_id);
+    /// The unused replica ids, least recently used first.
+    fn free_ids(&self) -> impl DoubleEndedIterator<Item = ReplicaId> {
+        let (taken, last) = (self.member_ids(), self.last_id);
         let numbers = (1..=REPLICAS_MAX as u64).map(move |step| ReplicaId((last.wrapping_add(step) % REPLICAS_MAX as u64) as u8));
         numbers.filter(move |id| !taken.contains(*id))
     }
 
-    /// A number for a node that is no member. New members get this number last.
-    pub fn number_of_a_stranger(&self) -> ReplicaId {
-        self.free_numbers().next_back().unwrap_or(ReplicaId(REPLICAS_MAX as u8 - 1))
+    /// A replica id for a node that is not a member. It is the last id that a new member would get.
+    pub fn non_member_id(&self) -> ReplicaId {
+        self.free_ids().next_back().unwrap_or(ReplicaId(REPLICAS_MAX as u8 - 1))
     }
 
-    /// Adds a member under the number that has been unused for longest.
-    fn admit(&mut self, newcomer: &Newcomer, role: Role) -> Result<(), ChangeError> {
+    /// Adds a member under the least recently used id.
+    fn add_member(&mut self, newcomer: &Newcomer, role: Role) -> Result<(), ChangeError> {
         let Newcomer { name, peer, client, region } = newcomer.clone();
         check_text("the name", &name)?;
         check_text("the peer address", &peer)?;
         if client.len().max(region.len()) > TEXT_BYTES_MAX {
             return Err(ChangeError::BadText { what: "the client address or the region".into() });
         }
-        if self.named(&name).is_some() {
+        if self.member_by_name(&name).is_some() {
             return Err(ChangeError::NameTaken { name });
         }
         self.check_address(&peer, None)?;
-        let id = self.free_numbers().next().ok_or(ChangeError::Full)?;
+        let id = self.free_ids().next().ok_or(ChangeError::Full)?;
         self.last_id = u64::from(id.0);
         let uid = self.new_uid(&name);
         self.members.push(Member { id, name, role, weight: 1, incarnation: 0, peer, client, region, uid });
@@ -443,9 +450,9 @@ impl Configuration {
     }
 
     fn promote(&mut self, id: ReplicaId, incarnation: u64) -> Result<(), ChangeError> {
-        let member = self.known_mut(id)?;
+        let member = self.require_member_mut(id)?;
         let replaces = match member.role {
-            Role::Voter => return Err(ChangeError::Same { what: format!("{} votes", member.name) }),
+            Role::Voter => return Err(ChangeError::Same { what: format!("{} is already a voter", member.name) }),
             Role::Observer => None,
             Role::Promised { replaces } => replaces,
         };
@@ -455,13 +462,13 @@ impl Configuration {
         (member.role, member.incarnation) = (Role::Voter, incarnation);
         if let Some(old) = replaces {
             self.members.retain(|member| member.id != old);
-            self.forget_replaced(old);
+            self.cancel_replacement(old);
         }
         Ok(())
     }
 
-    /// The member `id` has left: whoever was to replace it now joins without replacing anyone.
-    fn forget_replaced(&mut self, id: ReplicaId) {
+    /// Member `id` has left, so its designated replacement now joins without replacing any member.
+    fn cancel_replacement(&mut self, id: ReplicaId) {
         for member in &mut self.members {
             if member.role == (Role::Promised { replaces: Some(id) }) {
                 member.role = Role::Promised { replaces: None };
@@ -469,8 +476,8 @@ impl Configuration {
         }
     }
 
-    fn check_address(&self, peer: &str, but: Option<ReplicaId>) -> Result<(), ChangeError> {
-        let taken = self.members.iter().find(|member| Some(member.id) != but && member.peer == peer);
+    fn check_address(&self, peer: &str, except: Option<ReplicaId>) -> Result<(), ChangeError> {
+        let taken = self.members.iter().find(|member| Some(member.id) != except && member.peer == peer);
         match taken {
             Some(member) => Err(ChangeError::AddressTaken { address: peer.into(), name: member.name.clone() }),
             None => Ok(()),
@@ -482,13 +489,13 @@ impl std::fmt::Display for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Add { newcomer, votes: true } => write!(f, "add {}", newcomer.name),
-            Self::Add { newcomer, votes: false } => write!(f, "add the observer {}", newcomer.name),
+            Self::Add { newcomer, votes: false } => write!(f, "add observer {}", newcomer.name),
             Self::Remove { id } => write!(f, "remove {id}"),
             Self::Promote { id, .. } => write!(f, "promote {id}"),
             Self::Rebuild { id } => write!(f, "rebuild {id}"),
-            Self::Replace { id, newcomer } => write!(f, "replace {id} by {}", newcomer.name),
-            Self::Weigh { id, weight } => write!(f, "weigh {id} with {weight}"),
-            Self::Lead { id } => write!(f, "let {id} lead"),
+            Self::Replace { id, newcomer } => write!(f, "replace {id} with {}", newcomer.name),
+            Self::Weigh { id, weight } => write!(f, "set the weight of {id} to {weight}"),
+            Self::Lead { id } => write!(f, "transfer leadership to {id}"),
             Self::Switch { strategy } => write!(f, "switch to {strategy}"),
             Self::Move { id, peer, .. } => write!(f, "move {id} to {peer}"),
             Self::Raise { level } => write!(f, "raise the feature level to {level}"),

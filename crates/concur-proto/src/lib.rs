@@ -1,18 +1,15 @@
-//! The messages and services on the wire: what members, clients and etcd's clients say to each other.
+//! The protobuf messages and gRPC services of Concur's wire protocols.
 //!
-//! There are three families. `etcdserverpb`, `mvccpb`, `authpb`, `leasepb`, `v3lockpb` and `v3electionpb` are etcd's v3 API. Its
-//! packages, names and numbers are public facts, and the files under `proto/etcd` are written from them. [`concur::v1`]
-//! is the native API, and [`concur::peer::v1`] what members say to each other. [`grpc::health::v1`] is the health
-//! check that load balancers know.
+//! There are three families. `etcdserverpb`, `mvccpb`, `authpb`, `leasepb`, `v3lockpb` and `v3electionpb` are etcd's v3 API; the files
+//! under `proto/etcd` are written from its public package names, field names and numbers. [`concur::v1`] is the native API, and
+//! [`concur::peer::v1`] is the peer protocol. [`grpc::health::v1`] is the standard health check that load balancers use.
 //!
-//! The Rust code under `src/generated` is checked in, so a build needs neither protoc nor a generator.
-//! `tools/protogen` compares it with `proto/`, and `cargo xtask bless` regenerates it.
-//! Every `bytes` field is a [`bytes::Bytes`], a slice of the frame it arrived in.
+//! The Rust code under `src/generated` is checked in, so a build needs neither protoc nor a generator. `tools/protogen` compares it with
+//! `proto/`, and `cargo xtask bless` regenerates it. Every `bytes` field is a [`bytes::Bytes`], a slice of the frame it arrived in.
 //!
-//! What is not here: behaviour. The front ends convert and check requests.
+//! This crate has no behaviour. The frontends convert and validate requests.
 
-/// The compiled `.proto` files of everything that clients speak, as a `FileDescriptorSet` of Protocol Buffers; checked in and compared as
-/// the Rust text is.
+/// The client-facing `.proto` files, compiled to a `FileDescriptorSet`. It is checked in and verified like the generated Rust code.
 pub const DESCRIPTORS: &[u8] = include_bytes!("descriptors.bin");
 
 /// etcd's v3 API: key-value, watch, lease, cluster, maintenance and auth services.
@@ -33,7 +30,7 @@ pub mod authpb {
     include!("generated/authpb.rs");
 }
 
-/// Leases as etcd keeps them in its database.
+/// Lease records in etcd's database.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
 pub mod leasepb {
     include!("generated/leasepb.rs");
@@ -58,9 +55,9 @@ pub mod concur {
     pub mod v1 {
         include!("generated/concur.v1.rs");
     }
-    /// What nodes say to one another.
+    /// The peer protocol between nodes.
     pub mod peer {
-        /// The first version of it.
+        /// Version 1 of the peer protocol.
         #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
         pub mod v1 {
             include!("generated/concur.peer.v1.rs");
@@ -72,7 +69,7 @@ pub mod concur {
 pub mod grpc {
     /// The health check.
     pub mod health {
-        /// Its only version.
+        /// Version 1 of the health check.
         #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
         pub mod v1 {
             include!("generated/grpc.health.v1.rs");

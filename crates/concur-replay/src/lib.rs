@@ -16,7 +16,7 @@
 //! Both kinds of page hold the simulator's observations as JSON (`encode`), and one script (`assets/player.js`) draws any moment from them.
 //! Nothing here knows a protocol: message kinds, roles and transitions come from the run.
 
-mod encode;
+mod encoding;
 mod format;
 mod lessons;
 mod page;

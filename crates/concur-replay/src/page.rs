@@ -1,6 +1,6 @@
 //! `Page` assembles one HTML file: the text, the style sheet, the player and the encoded run.
 
-use crate::encode::encode;
+use crate::encoding::encode;
 use crate::format::{escape_html, escape_script};
 use crate::window::Window;
 use serde_json::json;

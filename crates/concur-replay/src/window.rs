@@ -18,7 +18,7 @@ pub(crate) struct Window {
 /// Observations with their step numbers, oldest first.
 type History = VecDeque<(u64, Observation)>;
 
-/// What an earlier observation describes. Later observations of the same topic replace it.
+/// The subject of an earlier observation. Later observations of the same topic replace it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     Message(u64),

@@ -137,7 +137,7 @@ fn hundred_thousand_events_fit_without_a_window() {
 }
 
 #[test]
-fn names_stay_text() {
+fn names_are_html_escaped() {
     const NAME: &str = "</script><!--<img src=x>&\"";
     let traits = Box::leak(Box::new(Traits { title: NAME, ..*registry()[0].traits }));
     let strategy = Strategy { traits, describe: |_| format!("Kind {NAME}"), ..registry()[0] };

@@ -1,4 +1,4 @@
-//! Measures what the data path costs per command: one replica alone, each batch durable at once.
+//! Measures the per-command cost of the data path, with a single replica and instant durability.
 //!
 //! `cargo run --release -p concur-replica --example speed`
 
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A state machine that only counts commands.
-struct Count(u64);
+struct Counter(u64);
 
-impl StateMachine for Count {
+impl StateMachine for Counter {
     fn footprint(&self, command: &[u8]) -> Footprint {
         Footprint::write(Bytes::copy_from_slice(&command[..8]))
     }
-    fn apply(&mut self, _: &Bytes, _: &At) -> Bytes {
+    fn apply(&mut self, _: &Bytes, _: &ApplyContext) -> Bytes {
         self.0 += 1;
         Bytes::new()
     }
@@ -36,7 +36,7 @@ impl StateMachine for Count {
     }
 }
 
-fn replica(strategy: Strategy, out: &mut Output) -> Replica<Count> {
+fn start_replica(strategy: Strategy, out: &mut Output) -> Replica<Counter> {
     let config = Config {
         group: GroupId(1),
         epoch: Epoch(0),
@@ -49,14 +49,15 @@ fn replica(strategy: Strategy, out: &mut Output) -> Replica<Count> {
         retained_bytes_max: 1 << 20,
     };
     let settings = Settings::new(Arc::new(config), strategy, BootCount(1));
-    Replica::start(settings, Recovered::default(), Count(0), Time(1), 1, Rng::new(1), out).expect("a fresh start")
+    Replica::start(settings, RecoveredState::default(), Counter(0), Time(1), 1, Rng::new(1), out).expect("a fresh start")
 }
 
-/// Keeps `clients` commands under way, answers for the disk, and returns the time per command.
+/// Keeps `clients` commands in flight, simulates the disk, and returns the time per command in microseconds.
 fn run(strategy: Strategy, clients: u64, session: bool) -> f64 {
     let (mut out, mut now) = (Output::default(), Time(1));
-    let mut replica = replica(strategy, &mut out);
-    let place = |number| session.then_some(InSession { session: SessionId(3), number, received_below: number.saturating_sub(clients) });
+    let mut replica = start_replica(strategy, &mut out);
+    let position =
+        |number| session.then_some(SessionPosition { session: SessionId(3), number, received_below: number.saturating_sub(clients) });
     let timeout = Duration::from_secs(60);
     replica.offer(Event::Request { token: Token(0), request: Request::OpenSession { session: SessionId(3), timeout } });
     let rounds = 400_000 / clients.max(4);
@@ -67,7 +68,7 @@ fn run(strategy: Strategy, clients: u64, session: bool) -> f64 {
                 let number = round * clients + client;
                 let mut body = vec![0; 256];
                 body[..8].copy_from_slice(&number.to_le_bytes());
-                let request = Request::Command { session: place(number), body: body.into(), timeout };
+                let request = Request::Command { session: position(number), body: body.into(), timeout };
                 replica.offer(Event::Request { token: Token(number), request });
             }
         }
@@ -76,8 +77,8 @@ fn run(strategy: Strategy, clients: u64, session: bool) -> f64 {
             now = now + Duration::from_micros(if round == 0 { 100_000 } else { 10 });
             replica.step(now, now.0 / 1_000_000, &mut out);
             replies += out.replies.len() as u64;
-            let stored = out.bulk.take().map(|bulk| bulk.mark.frontier);
-            let through = out.through;
+            let stored = out.write_batch.take().map(|bulk| bulk.mark.frontier);
+            let through = out.last_ticket;
             let durable = !out.records.is_empty();
             out.clear();
             if durable {
@@ -98,7 +99,7 @@ fn main() {
         for session in [false, true] {
             let costs: Vec<String> = [1, 16, 256].map(|clients| format!("{:.2}", run(strategy, clients, session))).to_vec();
             let sessions = if session { "in a session" } else { "without a session" };
-            println!("{:<10} {sessions}: µs a command at 1, 16 and 256 clients: {}", strategy.traits.name, costs.join(", "));
+            println!("{:<10} {sessions}: µs per command at 1, 16 and 256 clients: {}", strategy.traits.name, costs.join(", "));
         }
     }
 }

@@ -5,7 +5,7 @@ use concur_core::{
     BatchId, BootCount, Change, Config, EncodedEntries, EntriesEncoder, Epoch, Footprint, Frontier, Health, Inspection, Instance, Mark,
     Ordering, ReplicaId, Run, SessionId, Strategy, Ticket, Value,
 };
-use concur_execution::{Consistency, InSession, Stamp};
+use concur_execution::{Consistency, SessionPosition, Stamp};
 use concur_network::Volume;
 use concur_peers::{Change as Reconfiguration, Configuration, FEATURE_LEVEL};
 use std::iter::Peekable;
@@ -15,8 +15,8 @@ use std::time::Duration;
 /// The default for [`Settings::pending_commands_max`].
 pub const PENDING_COMMANDS_MAX: usize = 16_384;
 
-/// The default for [`Settings::lead_calm`], in election timeouts.
-const LEAD_CALM_ELECTIONS: u32 = 10;
+/// The default for [`Settings::leader_hold_down`], in election timeouts.
+const HOLD_DOWN_ELECTIONS: u32 = 10;
 
 /// The default for [`Settings::batches_in_flight_max`].
 pub const BATCHES_IN_FLIGHT_MAX: usize = 64;
@@ -24,76 +24,77 @@ pub const BATCHES_IN_FLIGHT_MAX: usize = 64;
 /// The settings of one replica. Durations are measured by the driver's monotonic clock.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The group, its voters and their timeouts, in the replica's present epoch.
+    /// The group, its voters and their timeouts, in the replica's current epoch.
     pub config: Arc<Config>,
     /// The protocol of that epoch.
     pub strategy: Strategy,
-    /// The members. The configuration in the replica's state wins over this one.
+    /// The members. A configuration in the replica's stored state takes precedence.
     pub configuration: Arc<Configuration>,
-    /// The incarnation of this disk; a replaced disk gets another. The configuration names the incarnation with which a member votes.
+    /// The incarnation of this disk; a replacement disk gets a new one. The configuration names the incarnation with which a member votes.
     pub incarnation: u64,
-    /// Whether this disk joined a group that already existed. If so, and as long as it holds nothing, the replica waits for a member's
-    /// snapshot. Otherwise it is one of the founders. The value is the same in every run on this disk.
-    pub joins: bool,
-    /// Whether all founders start together for the first time. Then the first leader that the configuration names leads without an election.
-    /// Only a driver that starts the whole group knows this, such as a simulator.
-    pub begins: bool,
-    /// Finds the protocols that a later epoch may use.
+    /// Whether this disk joined an existing group. If so, a replica without state waits for a member's snapshot. Otherwise it is a founding
+    /// member. The value is the same in every run on this disk.
+    pub joined_existing: bool,
+    /// Whether all founding members are starting together for the first time. The configuration's first leader then leads without an
+    /// election. Only a driver that starts the whole group, such as a simulator, can know this.
+    pub is_bootstrap: bool,
+    /// Looks up the protocols that a later epoch may use.
     pub strategies: fn(&str) -> Option<Strategy>,
     /// How the namespace orders commands. A partial order needs a protocol that supports one; any protocol provides a total order.
     pub order: Ordering,
-    /// Which voters a message for a quorum goes to.
+    /// The fan-out policy for messages that need a quorum.
     pub volume: Volume,
-    /// The number of this run of the process. No two runs of this member share one, even on different disks.
+    /// The boot count of this process. It is unique among this member's runs, even across disks.
     pub boot: BootCount,
-    /// How many batches of this replica's clients may be undecided. Where decisions come soon, one is.
+    /// The maximum number of uncommitted batches from this replica's clients. At low commit latency only one is in flight.
     pub batches_in_flight_max: usize,
-    /// How long after a batch the next one is proposed at the earliest, if the first is still undecided. The next one waits for the decision
-    /// where that takes no more than twice this time.
+    /// The minimum interval between two pipelined batches. If the commit latency is at most twice this interval, the next batch waits for
+    /// the commit instead.
     pub batch_spacing: Duration,
-    /// How many commands two batches of another member must have for a busy leader to wait for the next, so that it shares a sync with its
-    /// own. It waits for at most twice [`Settings::batch_spacing`]. `None`: it never waits.
+    /// The number of commands that another member's last two batches must contain for a busy leader to wait for its next batch, so that it
+    /// shares a sync with the leader's own. The wait is at most twice [`Settings::batch_spacing`]. `None` disables it.
     pub bundle_commands_min: Option<usize>,
-    /// How many commands one batch may hold.
+    /// The maximum number of commands in a batch.
     pub batch_commands_max: usize,
-    /// How many bytes of commands one batch may hold. A larger command gets a batch of its own.
+    /// The maximum size of the commands in a batch. A larger command gets a batch of its own.
     pub batch_bytes_max: usize,
-    /// How many commands may wait for a batch. More are refused with [`Refused::Busy`].
+    /// The maximum number of commands waiting for a batch. Further commands are rejected with [`Refused::Busy`].
     pub pending_commands_max: usize,
-    /// How many bytes of commands may wait for a batch.
+    /// The maximum size of the commands waiting for a batch.
     pub pending_bytes_max: usize,
-    /// How many reads may wait.
+    /// The maximum number of waiting reads.
     pub pending_reads_max: usize,
-    /// How many messages from peers may wait. More are dropped, as a link might do.
+    /// The maximum number of queued peer messages. Further messages are dropped, as on a lossy link.
     pub inbox_messages_max: usize,
-    /// How long a session lives without a command, measured in logged time.
+    /// The idle timeout of a session, measured in logged time.
     pub session_ttl: Duration,
-    /// How many bytes of a snapshot one message carries.
+    /// The size of a snapshot chunk.
     pub transfer_bytes_max: usize,
-    /// How many bytes may be applied while a snapshot is on its way to a peer. Whatever follows the snapshot is kept for the peer; beyond
-    /// this limit the transfer starts again.
-    pub transfer_held_bytes_max: u64,
-    /// How many bytes are applied before a step hands out their changes. Above 0, the driver must take the rest from time to time
-    /// ([`Replica::take_owed`](crate::Replica::take_owed)).
-    pub bulk_bytes_min: u64,
-    /// Whether a replica at which no client waits hands out its records and votes before it applies what it learnt with them. That takes
-    /// another step, for which [`Replica::wake_at`](crate::Replica::wake_at) asks at once.
-    pub votes_first: bool,
-    /// How many bytes of applied batches are kept for followers. A follower that lags further needs a snapshot.
+    /// The maximum number of bytes applied during a snapshot transfer to a peer. Entries after the snapshot are retained for the peer;
+    /// beyond this limit the transfer restarts.
+    pub transfer_retained_bytes_max: u64,
+    /// The number of applied bytes after which a step emits a write batch. If above 0, the driver must periodically collect the remainder
+    /// ([`Replica::take_unflushed`](crate::Replica::take_unflushed)).
+    pub flush_bytes_min: u64,
+    /// Whether a replica without waiting clients emits its records and acknowledgements before it applies the decisions that arrived with
+    /// them. Applying then takes another step, which [`Replica::wake_at`](crate::Replica::wake_at) requests immediately.
+    pub ack_before_apply: bool,
+    /// The maximum size of the applied batches retained for followers. A follower that lags further needs a snapshot.
     pub feed_bytes_max: usize,
-    /// How many decisions a member may lag and still count as caught up. A member that lags by no more than what came in the last election
-    /// timeout counts too.
-    pub close_instances_max: u64,
-    /// In a group without a leader, how long a voter may be silent. After that, or if it lags very far, it is made an observer, and
-    /// promoted again when it is back and has caught up. Until then the decisions that it lacks are kept for it. `None` is for a group
-    /// whose voters never change: no voter is demoted, and nothing is kept for absent ones.
+    /// The number of decisions by which a member may lag and still count as caught up. A lag of at most the decisions of the last election
+    /// timeout also counts.
+    pub caught_up_lag_max: u64,
+    /// In a leaderless group, how long a voter may be silent. After that, or if it lags very far, it is demoted to an observer, and
+    /// promoted again once it has returned and caught up. Until the demotion, the decisions that it lacks are retained. Use `None` for
+    /// static membership: no voter is demoted, and nothing is retained for absent voters.
     pub absence_max: Option<Duration>,
-    /// The regions and members that are to lead, the most preferred first. They are looked up in each epoch's configuration. Protocols without
-    /// a leader ignore them.
-    pub lead: Vec<String>,
-    /// How long all voters must have been reachable and caught up before a leader hands over to a preferred one.
-    pub lead_calm: Duration,
-    /// The highest feature level that this replica knows. It cannot be part of a group at a higher level.
+    /// The preferred leaders, as region or member names, most preferred first. They are resolved in each epoch's configuration. Leaderless
+    /// protocols ignore them.
+    pub preferred_leaders: Vec<String>,
+    /// The hold-down period: how long all voters must have been reachable and caught up before leadership is transferred to a preferred
+    /// voter.
+    pub leader_hold_down: Duration,
+    /// The highest feature level that this replica supports. It cannot be part of a group at a higher level.
     pub level: u32,
     /// Whether [`Output::executed`] and [`Output::decided`] are filled.
     pub record_executions: bool,
@@ -105,14 +106,14 @@ impl Settings {
         let configuration = Configuration::of_voters(config.epoch, strategy.traits.name, config.voters());
         Self {
             feed_bytes_max: config.retained_bytes_max,
-            lead: Vec::new(),
-            lead_calm: config.election * LEAD_CALM_ELECTIONS,
+            preferred_leaders: Vec::new(),
+            leader_hold_down: config.election * HOLD_DOWN_ELECTIONS,
             config,
             strategy,
             configuration: Arc::new(configuration),
             incarnation: 1,
-            joins: false,
-            begins: false,
+            joined_existing: false,
+            is_bootstrap: false,
             strategies: |_| None,
             order: Ordering::Total,
             volume: Volume::Broadcast,
@@ -128,10 +129,10 @@ impl Settings {
             inbox_messages_max: 16_384,
             session_ttl: Duration::from_secs(600),
             transfer_bytes_max: 256 << 10,
-            transfer_held_bytes_max: 256 << 20,
-            bulk_bytes_min: 0,
-            votes_first: false,
-            close_instances_max: 1024,
+            transfer_retained_bytes_max: 256 << 20,
+            flush_bytes_min: 0,
+            ack_before_apply: false,
+            caught_up_lag_max: 1024,
             absence_max: None,
             level: FEATURE_LEVEL,
             record_executions: false,
@@ -143,7 +144,7 @@ impl Settings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What a driver tells a replica.
+/// An input from the driver to a replica.
 #[derive(Debug, Clone)]
 pub enum Event {
     /// A client of this replica sends a request.
@@ -166,89 +167,89 @@ pub enum Event {
     Stored(Frontier),
     /// The connection to a peer changed: a hint, never a proof.
     Peer(ReplicaId, Health),
-    /// The highest feature level that a member's program knows. The driver tells it after each new connection to the member.
+    /// The highest feature level that a member's release supports. The driver reports it after each new connection to the member.
     Level(ReplicaId, u32),
-    /// The driver has read a part of a view, as [`Output::views`] asked. `None` means that the view is gone.
+    /// The driver has read a part of a view, as requested in [`Output::view_requests`]. `None` means that the view is no longer available.
     View(u64, Option<ViewPart>),
     /// The node is about to stop.
     Leave,
 }
 
-/// What a client asks for.
+/// A client request.
 #[derive(Debug, Clone)]
 pub enum Request {
     /// Apply a command exactly once.
     Command {
-        /// Its place in a session, so that a retry through another member does not apply it twice.
-        session: Option<InSession>,
+        /// Its position in a session, so that a retry through another member does not apply it twice.
+        session: Option<SessionPosition>,
         /// The command, in the state machine's encoding.
         body: Bytes,
-        /// How long the client waits.
+        /// The client's timeout.
         timeout: Duration,
     },
-    /// Apply a command after everything up to a position that some member has applied, wherever it is applied. So nobody sees the command
-    /// without what its client had seen before.
+    /// Apply a command, on every replica, after a position that some member has applied. No reader then sees the command without the writes
+    /// that its client had seen.
     CommandAfter {
         /// The position. It must belong to the same history.
         after: Frontier,
         /// See [`Request::Command`].
-        session: Option<InSession>,
+        session: Option<SessionPosition>,
         /// See [`Request::Command`].
         body: Bytes,
         /// See [`Request::Command`].
         timeout: Duration,
     },
-    /// Open a session under an id that the client drew at random.
+    /// Open a session under a random id chosen by the client.
     OpenSession {
         /// The session's id.
         session: SessionId,
-        /// How long the client waits.
+        /// The client's timeout.
         timeout: Duration,
     },
-    /// Read.
+    /// Read from the state machine.
     Read {
-        /// How fresh the read must be.
+        /// The consistency requirement.
         consistency: Consistency,
         /// The keys that it reads.
         footprint: Footprint,
         /// The query, in the state machine's encoding. `None` means that the driver reads the state machine itself as soon as it has the
         /// reply; in a partial order this works for a single key only.
         query: Option<Bytes>,
-        /// How long the client waits.
+        /// The client's timeout.
         timeout: Duration,
     },
     /// Change the members or the strategy. The body of the reply is a [`concur_peers::Outcome`].
     Change {
         /// The change.
         change: Reconfiguration,
-        /// How long the client waits.
+        /// The client's timeout.
         timeout: Duration,
     },
 }
 
-/// A reply: the state machine's answer (empty if the driver reads the state machine itself) and a stamp.
+/// A reply: the state machine's response (empty if the driver reads the state machine itself) and a stamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
-    /// The answer.
+    /// The state machine's response.
     pub body: Bytes,
-    /// How fresh it is.
+    /// The level and position at which it was served.
     pub stamp: Stamp,
 }
 
-/// Why a request has no reply.
+/// The reason why a request failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Refused {
-    /// A queue is full; nothing was done. Try again later.
+    /// A queue is full; the request had no effect. Retry with backoff.
     Busy,
-    /// The client's time ran out before anything was done.
+    /// The request timed out before it had any effect.
     Expired,
-    /// The client's time ran out after the command was proposed. It may still be applied.
+    /// The request timed out after the command was proposed. The command may still be applied.
     Unknown,
-    /// The session expired or was never opened; nothing was done.
+    /// The session expired or was never opened; the request had no effect.
     NoSession,
-    /// The replica is stopping; nothing was done.
+    /// The replica is stopping; the request had no effect.
     Stopping,
-    /// In a partial order this request needs a query that can be decided like a command.
+    /// In a partial order this request needs a query that can be committed like a command.
     NeedsQuery,
     /// The command does not fit into a batch.
     TooLarge,
@@ -257,13 +258,13 @@ pub enum Refused {
 impl std::fmt::Display for Refused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Busy => "too much waits; nothing was done, try again later",
-            Self::Expired => "the time was up before anything was done",
-            Self::Unknown => "the reply did not come in time, or was too large; the command may still be applied",
-            Self::NoSession => "the session is not known: it expired or was never opened; nothing was done",
-            Self::Stopping => "the node is stopping; nothing was done",
-            Self::NeedsQuery => "in a namespace ordered per key this must be one query",
-            Self::TooLarge => "the command is larger than a message can carry",
+            Self::Busy => "request rejected: the queue is full; retry with backoff",
+            Self::Expired => "the request timed out and had no effect",
+            Self::Unknown => "the reply timed out or was too large; the command may still be applied",
+            Self::NoSession => "request rejected: the session expired or was never opened",
+            Self::Stopping => "request rejected: the node is stopping",
+            Self::NeedsQuery => "in a namespace ordered per key, this request must be a single query",
+            Self::TooLarge => "the command exceeds the maximum message size",
         })
     }
 }
@@ -272,7 +273,7 @@ impl std::error::Error for Refused {}
 
 /// A message to one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outgoing {
+pub struct OutgoingMessage {
     /// The receiver; never this replica.
     pub to: ReplicaId,
     /// Whether it travels ahead of bulk data.
@@ -281,23 +282,24 @@ pub struct Outgoing {
     pub bytes: Bytes,
 }
 
-/// Changes of the durable image, and the mark that they lead to.
+/// Changes to the stored state, and the applied position after them.
 #[derive(Debug, Clone)]
-pub struct Bulk {
+pub struct WriteBatch {
     /// The changes. If a key occurs twice, the later one wins.
     pub changes: Vec<Change>,
     /// The applied position after these changes.
     pub mark: Mark<Bytes>,
-    /// Whether something waits until they are durable, so that the engine must not delay them.
+    /// Whether progress depends on their durability, so that the engine must not delay them.
     pub urgent: bool,
-    /// Whether they are the whole image, so that every key that they do not name is removed.
-    pub whole: bool,
+    /// Whether the changes are the full state, so that all other keys are removed.
+    pub is_full_state: bool,
 }
 
-/// A request to read the engine's state for a peer. A view does not change while the node goes on, and is read in parts.
+/// A request to read the engine's state for a snapshot transfer. A *view* is a point-in-time read of the engine, which is consumed in parts
+/// while the node keeps running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ViewAsk {
-    /// Let the engine catch up with everything applied so far, open a view under this id, and read its first part.
+pub enum ViewRequest {
+    /// Flush everything applied so far to the engine, open a view under this id, and read its first part.
     Open(u64),
     /// Read the next part of this view.
     Next(u64),
@@ -313,7 +315,7 @@ pub struct ViewPart {
 }
 
 impl ViewPart {
-    /// Takes the next part: about `bytes_max`, but at least one entry.
+    /// Reads the next part: about `bytes_max`, but at least one entry.
     pub fn read<E>(entries: &mut Peekable<impl Iterator<Item = Result<(Bytes, Bytes), E>>>, bytes_max: usize) -> Result<Self, E> {
         let (mut part, mut bytes) = (EntriesEncoder::default(), 0);
         while bytes < bytes_max
@@ -330,26 +332,26 @@ impl ViewPart {
 /// A part of a snapshot that is being fetched.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotPart {
-    /// Whether it is the first: what came before it is of a snapshot that was given up.
+    /// Whether this is the first part. Any earlier parts belong to an abandoned snapshot.
     pub first: bool,
     /// Keys and values.
     pub entries: EncodedEntries,
 }
 
-/// A snapshot that came whole and was installed.
+/// A snapshot that was fully received and installed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Install {
+pub struct InstalledSnapshot {
     /// Its applied position.
     pub mark: Mark<Bytes>,
-    /// How many entries it has.
+    /// The number of entries.
     pub entries: usize,
 }
 
-/// The parts of a snapshot that is being fetched, for a driver whose engine does not collect them itself.
+/// Collects the parts of an incoming snapshot, for a driver whose engine does not collect them itself.
 #[derive(Debug, Clone, Default)]
-pub struct Collected(Vec<(Bytes, Bytes)>);
+pub struct SnapshotCollector(Vec<(Bytes, Bytes)>);
 
-impl Collected {
+impl SnapshotCollector {
     /// Adds a part.
     pub fn add(&mut self, part: SnapshotPart) {
         if part.first {
@@ -358,56 +360,57 @@ impl Collected {
         self.0.extend(part.entries.to_vec());
     }
 
-    /// What the engine is to write when the snapshot was installed.
-    pub fn install(&mut self, install: Install) -> Bulk {
+    /// Returns the write batch that stores the installed snapshot.
+    pub fn install(&mut self, install: InstalledSnapshot) -> WriteBatch {
         debug_assert_eq!(self.0.len(), install.entries, "every part was collected");
         let changes = std::mem::take(&mut self.0).into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
-        Bulk { changes, mark: install.mark, urgent: true, whole: true }
+        WriteBatch { changes, mark: install.mark, urgent: true, is_full_state: true }
     }
 }
 
-/// What a replica recovers: what its log and engine hold, or nothing.
+/// The contents of a replica's log and engine at startup; empty for a new replica.
 #[derive(Debug, Clone, Default)]
-pub struct Recovered {
+pub struct RecoveredState {
     /// The records from the last checkpoint on, oldest first; the checkpoint's own records are included.
     pub records: Vec<Bytes>,
-    /// The engine's durable image, in any order; empty if there is none.
-    pub image: Vec<(Bytes, Bytes)>,
+    /// The engine's durable state entries, in any order; empty if there are none.
+    pub state_entries: Vec<(Bytes, Bytes)>,
 }
 
-/// What a step asks the driver to do. The sends may leave at once. Then the driver writes and syncs the records in order, and offers
-/// [`Event::Durable`] with `through`.
+/// The actions that a step requests from the driver. The messages may be sent immediately. The driver then writes and syncs the records in
+/// order, and offers [`Event::Durable`] with `last_ticket`.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Records to append to the log, oldest first.
     pub records: Vec<Bytes>,
     /// The ticket of the last record.
-    pub through: Ticket,
-    /// Messages that may leave at once.
-    pub sends: Vec<Outgoing>,
-    /// The places in `sends`, in order, of messages for which no client waits. They may wait a moment for the next message.
-    pub unhurried: Vec<usize>,
+    pub last_ticket: Ticket,
+    /// Messages that may be sent immediately.
+    pub sends: Vec<OutgoingMessage>,
+    /// The ascending indices in `sends` of messages that no client waits for. They may be deferred briefly and sent with the next message.
+    pub deferrable_sends: Vec<usize>,
     /// Replies to clients.
     pub replies: Vec<(Token, Result<Reply, Refused>)>,
-    /// What the engine is to write. No reply waits for it.
-    pub bulk: Option<Bulk>,
-    /// Parts of a snapshot that is being fetched, in order. The driver collects them beside the engine's state.
-    pub fetched: Vec<SnapshotPart>,
-    /// What was collected atomically replaces the engine's image. The driver writes it before `bulk`, then offers [`Event::Stored`].
-    pub install: Option<Install>,
-    /// What to read from the engine's state, in the background. The driver answers with [`Event::View`].
-    pub views: Vec<ViewAsk>,
+    /// The changes for the engine to write. No reply waits for them.
+    pub write_batch: Option<WriteBatch>,
+    /// Parts of a snapshot that is being fetched, in order. The driver stages them separately from the engine's state.
+    pub snapshot_parts: Vec<SnapshotPart>,
+    /// The staged snapshot atomically replaces the engine's state. The driver writes it before `write_batch`, then offers
+    /// [`Event::Stored`].
+    pub install: Option<InstalledSnapshot>,
+    /// Background reads of the engine's state. The driver responds with [`Event::View`].
+    pub view_requests: Vec<ViewRequest>,
     /// Transitions for traces and coverage.
     pub notes: Vec<(&'static str, Option<Instance>)>,
     /// The instances applied in this step, in order, each with its epoch and the batch that it decided. Filled if
     /// [`Settings::record_executions`] is on.
     pub executed: Vec<(Epoch, Instance, Option<BatchId>)>,
-    /// What the protocol decided in this step. Filled under the same condition.
+    /// The protocol's decisions in this step. Filled if [`Settings::record_executions`] is on.
     pub decided: Vec<Decision>,
     /// Whether the state machine's state changed.
-    pub changed: bool,
-    /// The configuration, if it changed in this step: it has the members' addresses, and names the peers whose connections the replica
-    /// wants to hear of.
+    pub state_changed: bool,
+    /// The configuration, if it changed in this step. It gives the members' addresses, and the peers whose connection changes the driver
+    /// must report.
     pub configuration: Option<Arc<Configuration>>,
 }
 
@@ -416,16 +419,16 @@ impl Output {
     pub fn clear(&mut self) {
         self.records.clear();
         self.sends.clear();
-        self.unhurried.clear();
+        self.deferrable_sends.clear();
         self.replies.clear();
-        self.bulk = None;
+        self.write_batch = None;
         self.install = None;
-        self.fetched.clear();
-        self.views.clear();
+        self.snapshot_parts.clear();
+        self.view_requests.clear();
         self.notes.clear();
         self.executed.clear();
         self.decided.clear();
-        self.changed = false;
+        self.state_changed = false;
         self.configuration = None;
     }
 
@@ -434,10 +437,10 @@ impl Output {
         self.records.is_empty()
             && self.sends.is_empty()
             && self.replies.is_empty()
-            && self.bulk.is_none()
+            && self.write_batch.is_none()
             && self.install.is_none()
-            && self.fetched.is_empty()
-            && self.views.is_empty()
+            && self.snapshot_parts.is_empty()
+            && self.view_requests.is_empty()
     }
 }
 
@@ -461,17 +464,17 @@ pub struct Decision {
 pub struct Status {
     /// The protocol's own view.
     pub protocol: Inspection,
-    /// What the replica has applied.
+    /// The applied frontier.
     pub executed: Frontier,
-    /// What its engine holds durably.
+    /// The frontier that the engine holds durably.
     pub stored: Frontier,
-    /// What the other members last told.
+    /// The last reported status of the other members.
     pub peers: Vec<(ReplicaId, PeerStatus)>,
-    /// How many commands wait for a batch.
+    /// The number of commands waiting for a batch.
     pub pending_commands: usize,
-    /// How many batches of its clients are undecided.
+    /// The number of uncommitted batches from its clients.
     pub batches_in_flight: usize,
-    /// How many decided instances wait for others before they can be applied.
+    /// The number of committed instances that must wait for others before they can be applied.
     pub unexecuted: usize,
     /// Whether it is fetching a snapshot.
     pub fetching: bool,
@@ -481,25 +484,25 @@ pub struct Status {
     pub role: &'static str,
     /// The member that it follows, if it follows one.
     pub follows: Option<ReplicaId>,
-    /// The undecided change that it proposed, in words.
+    /// A description of the uncommitted change that it proposed.
     pub change: Option<String>,
-    /// If this replica leads and prefers another leader: what the hand-over waits for, in words.
-    pub lead_waits: Option<String>,
+    /// If this replica leads and another voter is preferred: a description of what delays the leadership transfer.
+    pub pending_leader_transfer: Option<String>,
     /// How long the last epoch change took here, from applying the reconfiguration entry to the first vote in the next epoch.
-    pub passage: Option<Duration>,
+    pub epoch_change_duration: Option<Duration>,
 }
 
-/// What this replica knows about another member.
+/// This replica's knowledge of another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// What the member has applied.
+    /// The member's applied frontier.
     pub executed: Frontier,
-    /// What of that is durable.
+    /// The member's durable frontier.
     pub stored: Frontier,
-    /// How long ago this replica last heard it.
-    pub silent: Duration,
-    /// The incarnation of its disk; 0 if it has not told.
+    /// The time since its last message.
+    pub silent_for: Duration,
+    /// The incarnation of its disk; 0 if not reported yet.
     pub incarnation: u64,
-    /// How many decisions it lags behind this replica, as far as known; `None` if it is in another epoch.
+    /// The number of decisions by which it is known to lag; `None` if it is in another epoch.
     pub lag: Option<u64>,
 }

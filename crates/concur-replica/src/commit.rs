@@ -1,31 +1,31 @@
-//! Commit: decisions go to the sequencer, and durable records release the messages that wait for them.
+//! Commit: decisions go to the sequencer, and stored state advances the epoch and the truncation point.
 
 use crate::api::{Decision, Output};
-use crate::item;
+use crate::batch_item;
 use crate::replica::Replica;
 use concur_core::{Frontier, Ordering, StateMachine, Value};
 
 impl<M: StateMachine> Replica<M> {
-    /// The protocol decided these instances.
+    /// Passes a decision of the protocol to the sequencer.
     pub(crate) fn commit(&mut self, decision: Decision, out: &mut Output) {
-        self.decided = true;
+        self.has_new_decisions = true;
         out.decided.extend(self.settings.record_executions.then(|| decision.clone()));
         let Decision { epoch: _, run, value, order, dependencies } = decision;
         let after = match &value {
-            Value::Batch(batch) if self.settings.order == Ordering::Partial => item::behind(&batch.commands),
+            Value::Batch(batch) if self.settings.order == Ordering::Partial => batch_item::required_frontier(&batch.commands),
             _ => None,
         };
-        self.sequencer.decided_after(run, value, order, dependencies, after);
+        self.sequencer.add_decision_after(run, value, order, dependencies, after);
     }
 
-    /// The engine durably holds the state up to `frontier`.
-    pub(crate) fn stored(&mut self, frontier: Frontier, out: &mut Output) {
+    /// Handles the engine's report that the state up to `frontier` is durable.
+    pub(crate) fn handle_stored(&mut self, frontier: Frontier, out: &mut Output) {
         self.stored.join(&frontier);
-        if self.life.holds_nothing() {
+        if self.lifecycle.has_no_durable_state() {
             self.progress_due = self.now;
         }
-        self.installed();
+        self.notify_snapshot_stored();
         self.begin_epoch(out);
-        self.raise_floor();
+        self.advance_floor();
     }
 }

@@ -1,7 +1,7 @@
 //! Entry points for `tools/parser-fuzz`.
 
-use crate::item::Item;
-use crate::state::image::Image;
+use crate::batch_item::Item;
+use crate::state::stored_state::ReplicaMetadata;
 use bytes::Bytes;
 use concur_core::{Corrupt, Malformed, Reader, Wire};
 
@@ -18,7 +18,7 @@ impl Wire for BatchItem {
     }
 }
 
-/// Reads the replica's entries of an image, and returns those of the state machine.
+/// Decodes the replica's own state entries, and returns those of the state machine.
 pub fn read_image(entries: Vec<(Bytes, Bytes)>) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
-    Image::read(entries).map(|(_, machine)| machine)
+    ReplicaMetadata::read(entries).map(|(_, machine)| machine)
 }

@@ -1,6 +1,6 @@
-//! One replica of a group: it takes client requests, has its protocol decide them, and applies the decisions to the state machine.
+//! One replica of a group: it accepts client requests, commits them through its protocol, and applies them to the state machine.
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! Internal: only the items that public crates such as `concur` re-export are stable.
 //!
 //! ```text
 //! client request ─ admit ─ propose ─ replicate ─ commit ─ apply ─── reply
@@ -13,62 +13,63 @@
 //! [`Output`]: records to persist, messages to send, replies, and changes for the storage engine. The replica performs no I/O, reads no
 //! clock and never blocks. The simulator and the node call the same `step`.
 //!
-//! The replica does once what every protocol needs: batching, forwarding to the leader, retrying lost proposals, at-most-once, holding
-//! messages until their records are durable, serving reads, and catching up by snapshot.
+//! The replica implements the mechanisms that all protocols share: batching, forwarding to the leader, retrying lost proposals,
+//! deduplication, holding messages until their records are durable, serving reads, and catching up by snapshot.
 //!
-//! [`Replica`] holds the tables that the stages work on. Each table has a file in `state` and knows nothing of the replica. `state/life`
-//! names the states of a replica, from empty to removed, and what it may do in each.
+//! [`Replica`] owns the data structures that the stages work on. Each has a file in `state` and is independent of the replica.
+//! `state/lifecycle` defines the states of a replica, from empty to removed, and what each allows.
 //!
-//! A *reconfiguration entry* changes the members: it is decided like any value, ends the epoch, and carries the next configuration. (In the
-//! code it is a [`Seal`](concur_core::Seal).) No protocol knows of it.
+//! A *reconfiguration entry* ([`ReconfigEntry`](concur_core::ReconfigEntry)) changes the membership: it is committed like any other value,
+//! ends the epoch, and carries the next configuration. Protocols do not interpret it.
 //!
-//! - `change` proposes the entry, and `epoch` moves the replica into the next epoch.
-//! - `haste` says which messages may wait for the next.
-//! - `lead` hands the lead over to a preferred voter, by such an entry.
-//! - `feed` and `follow` bring learners, and voters that missed the entry, up to it; `source` and `transfer` send them a snapshot if they
-//!   lack more.
-//! - `time` agrees on how much time has passed, `reconcile` gives all members one state if their states may differ, and `truncate` says
-//!   what the log may drop.
+//! - `reconfiguration` proposes the entry, and `epoch_change` moves the replica into the next epoch.
+//! - `preferred_leader` uses such an entry to transfer leadership to a preferred voter.
+//! - `feed_sender` and `feed_receiver` stream applied entries to learners and to voters that missed the entry; `snapshot_sender` and
+//!   `snapshot_receiver` transfer a snapshot if they lag further.
+//! - `deferred_send` selects the messages that may be delayed briefly.
+//! - `group_time` agrees on elapsed time, `reconciliation` repairs diverged states, and `truncation` computes the log truncation point.
 //!
-//! Not here: sockets, disks, threads, configuration files, front ends.
+//! Sockets, disks, threads, configuration files and frontends belong to other crates.
 
-mod admit;
+mod admission;
 mod api;
-mod change;
+mod batch_item;
+mod batch_order;
 mod commit;
-mod epoch;
-mod execute;
-mod feed;
-mod follow;
+mod deferred_send;
+mod epoch_change;
+mod execution;
+mod feed_receiver;
+mod feed_sender;
+mod flush;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
-mod haste;
-mod housekeep;
-mod item;
-mod keep;
-mod lead;
-mod order;
+mod group_time;
+mod housekeeping;
+mod long_commands;
+mod preferred_leader;
 mod progress;
 mod propose;
-mod read;
-mod reconcile;
+mod read_replies;
+mod reads;
+mod reconciliation;
+mod reconfiguration;
 mod replica;
-mod replicate;
-mod reply;
+mod replication;
 mod settings;
-mod source;
-mod start;
+mod snapshot_receiver;
+mod snapshot_sender;
+mod startup;
 mod state;
 mod status;
-mod suspend;
 mod term;
-mod time;
-mod transfer;
-mod truncate;
+mod truncation;
 
 pub use api::*;
-pub use concur_execution::{Consistency, InSession, Level, Stamp};
+pub use concur_execution::{Consistency, Level, SessionPosition, Stamp};
 pub use replica::Replica;
-pub use start::own_entries;
-pub use state::image::{configuration_of, is_of_replica, kept_key, logged_ms_of, machine_key, stand_elsewhere, stand_first};
+pub use startup::read_replica_entries;
+pub use state::stored_state::{
+    configuration_of, epoch_start_entries, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch, stored_key,
+};

@@ -1,126 +1,125 @@
 //! The replica and its single entry point, [`Replica::step`].
 
 use crate::api::{Event, Output, Refused, Settings};
-use crate::item::Item;
-use crate::state::bundle::Bundle;
-use crate::state::early::Early;
-use crate::state::flights::{Flights, Unanswered};
-use crate::state::following::Following;
-use crate::state::haste::Haste;
-use crate::state::held::Held;
-use crate::state::keeping::Keeping;
-use crate::state::life::Life;
-use crate::state::office::Office;
-use crate::state::pace::Pace;
-use crate::state::peers::{Lately, Peer};
-use crate::state::pending::Pending;
-use crate::state::reads::Reads;
-use crate::state::spacing::Spacing;
-use crate::state::suspended::SuspendedBatch;
-use crate::state::terms::Terms;
+use crate::batch_item::Item;
+use crate::state::bundler::BatchBundler;
+use crate::state::command_queue::CommandQueue;
+use crate::state::deferred_send::DeferredSendState;
+use crate::state::feed_receiver::FeedReceiver;
+use crate::state::feed_window::FeedWindow;
+use crate::state::flush_state::FlushState;
+use crate::state::future_epoch_buffer::FutureEpochBuffer;
+use crate::state::held_message::HeldMessage;
+use crate::state::inflight::{InflightBatches, ProtocolRetry};
+use crate::state::leader_tenure::LeaderTenure;
+use crate::state::lifecycle::Lifecycle;
+use crate::state::peers::{Peer, RecentProgress};
+use crate::state::pipeline_pacer::PipelinePacer;
+use crate::state::read_queue::ReadQueue;
+use crate::state::suspended_batch::SuspendedBatch;
+use crate::state::term_state::TermState;
+use crate::state::tick_state::TickState;
 use crate::state::transfers::Transfers;
-use crate::state::window::Window;
 use bytes::Bytes;
 use concur_core::{
     AnyEffect, AnyInput, Epoch, Frontier, Instance, Mark, Records, ReplicaId, ReplicaSet, Rng, StateMachine, Ticket, Time, Wire,
 };
-use concur_execution::{Executed, Sequencer};
+use concur_execution::{AppliedTable, Sequencer};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// One member's copy of one group.
+/// One member's replica of one group.
 ///
 /// Assertions in this crate check that an epoch change leads to exactly the next epoch; that nothing is applied between two epochs; that a
-/// replica proposes one change at a time; that no record counts as durable before it was persisted; and that the group's time moves only
-/// where every member's program knows of it.
+/// replica proposes one change at a time; that no record counts as durable before it was persisted; and that group time advances only if
+/// every member's release supports it.
 pub struct Replica<M> {
     pub(crate) settings: Settings,
     pub(crate) machine: M,
-    pub(crate) life: Life,
-    /// How many records the votes of earlier epochs persisted in this run. The tickets of the present vote are counted from there.
+    pub(crate) lifecycle: Lifecycle,
+    /// The number of records that earlier epochs' protocols persisted in this run. The current protocol's tickets are offset by it.
     pub(crate) ticket_base: u64,
     pub(crate) rng: Rng,
     pub(crate) sequencer: Sequencer,
-    pub(crate) executed: Executed,
+    pub(crate) executed: AppliedTable,
     pub(crate) now: Time,
     pub(crate) wall_ms: u64,
     /// Events that no step has handled yet.
     pub(crate) inbox: VecDeque<Event>,
-    /// How many messages have come since the last step, dropped ones included.
-    pub(crate) messages: usize,
-    pub(crate) pending: Pending,
-    pub(crate) flights: Flights,
-    pub(crate) spacing: Spacing,
-    pub(crate) bundle: Bundle,
-    pub(crate) reads: Reads,
-    pub(crate) unanswered: Unanswered,
-    /// Inputs that the protocol has not taken yet.
+    /// The number of messages offered since the last step, including dropped ones.
+    pub(crate) inbox_message_count: usize,
+    pub(crate) pending: CommandQueue,
+    pub(crate) inflight: InflightBatches,
+    pub(crate) pacer: PipelinePacer,
+    pub(crate) bundler: BatchBundler,
+    pub(crate) reads: ReadQueue,
+    pub(crate) protocol_retry: ProtocolRetry,
+    /// Inputs that the protocol has not handled yet.
     pub(crate) inputs: VecDeque<AnyInput>,
     pub(crate) effects: Vec<AnyEffect>,
     /// Messages that wait until records are durable.
-    pub(crate) held: BTreeMap<Ticket, Vec<Held>>,
+    pub(crate) held_messages: BTreeMap<Ticket, Vec<HeldMessage>>,
     pub(crate) durable: Ticket,
-    /// Whether anything was decided since execution last listed the instances that it waits for.
-    pub(crate) decided: bool,
-    /// The last step left decisions unapplied, so that its records and votes could go first.
-    pub(crate) owes_execution: bool,
-    /// The batch that is partly applied, and the events that wait for its end.
+    /// Whether anything was decided since execution last computed the instances that block it.
+    pub(crate) has_new_decisions: bool,
+    /// The last step deferred applying its decisions, so that its records and acknowledgements could go out first.
+    pub(crate) execution_deferred: bool,
+    /// The partly applied batch, and the events deferred until it completes.
     pub(crate) suspended: Option<Box<SuspendedBatch>>,
-    pub(crate) deferred: Vec<Event>,
-    pub(crate) terms: Terms,
+    pub(crate) deferred_events: Vec<Event>,
+    pub(crate) terms: TermState,
     /// Another founder has derived a different cluster id.
     pub(crate) needs_confirmation: bool,
-    pub(crate) haste: Haste,
-    /// A buffer for the items of a batch; empty between two batches.
-    pub(crate) items: Vec<Item>,
-    /// The undecided instances that execution waits for, and that the protocol knows of.
-    pub(crate) wanted: BTreeSet<Instance>,
-    /// What the engine holds durably.
+    pub(crate) deferred_send: DeferredSendState,
+    /// A reusable buffer for the items of a batch; empty between batches.
+    pub(crate) item_buffer: Vec<Item>,
+    /// The undecided instances that block execution and have been reported to the protocol.
+    pub(crate) requested_instances: BTreeSet<Instance>,
+    /// The frontier that the engine holds durably.
     pub(crate) stored: Frontier,
-    /// What this replica knows about the other members.
+    /// The known state of the other members.
     pub(crate) peers: BTreeMap<ReplicaId, Peer>,
     /// Messages of epochs that this replica has not entered yet.
-    pub(crate) early: Early,
-    /// How long the last epoch change took.
-    pub(crate) epoch_change_took: Option<std::time::Duration>,
-    /// What was applied last, for the replicas that follow this one.
-    pub(crate) window: Window,
-    pub(crate) following: Following,
+    pub(crate) future_messages: FutureEpochBuffer,
+    pub(crate) epoch_change_duration: Option<std::time::Duration>,
+    /// Recently applied entries, retained for followers.
+    pub(crate) feed_window: FeedWindow,
+    pub(crate) feed_receiver: FeedReceiver,
     /// When this replica first noticed that a member can be promoted.
-    pub(crate) promise_seen: Option<Time>,
-    pub(crate) lately: Lately,
-    /// When it first noticed that the feature level can be raised.
-    pub(crate) level_seen: Option<Time>,
-    pub(crate) office: Office,
-    /// The configuration has changed, and the driver has not been told; the same for the engine.
+    pub(crate) promotable_since: Option<Time>,
+    pub(crate) recent_progress: RecentProgress,
+    /// When this replica first noticed that the feature level can be raised, or that the configuration needs confirmation.
+    pub(crate) auto_change_due_since: Option<Time>,
+    pub(crate) tenure: LeaderTenure,
+    /// The configuration has changed and has not yet been passed to the driver; the next field is the same for the engine.
     pub(crate) reconfigured: bool,
-    pub(crate) unstored: bool,
-    /// Something waits for the latest changes, so the engine must write them without delay.
-    pub(crate) hurried: bool,
-    pub(crate) keeping: Keeping,
+    pub(crate) configuration_unflushed: bool,
+    /// Progress depends on the latest changes, so the engine must write them without delay.
+    pub(crate) flush_is_urgent: bool,
+    pub(crate) flush_state: FlushState,
     pub(crate) floor: Frontier,
     pub(crate) transfers: Transfers<M>,
-    /// The next time to tell peers this replica's progress, and to look for expired requests.
+    /// The next time to report progress and to expire requests.
     pub(crate) housekeeping_at: Time,
-    /// The progress that peers were told last, and when to repeat it even if nothing changes: messages get lost, and peers restart.
-    pub(crate) progress_told: Frontier,
-    /// Whether it was far behind when it told this last.
-    pub(crate) progress_lags: bool,
+    /// The last reported progress. It is repeated at `progress_due` even if unchanged, because messages get lost and peers restart.
+    pub(crate) reported_progress: Frontier,
+    /// Whether this replica was far behind at its last progress report.
+    pub(crate) reported_lagging: bool,
     pub(crate) progress_due: Time,
-    /// The next time to look for idle sessions.
-    pub(crate) sessions_at: Time,
+    /// The next time to check for idle sessions.
+    pub(crate) session_expiry_at: Time,
     pub(crate) stopping: bool,
-    pub(crate) pace: Pace,
-    /// When to give all members one state, if their states may differ.
+    pub(crate) tick_state: TickState,
+    /// The next time to propose reconciliation, if the members' states may have diverged.
     pub(crate) reconcile_at: Time,
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Queues an event for the next step. If too many messages wait, a further one is dropped, as a link might do. The driver must limit
-    /// how many requests wait.
+    /// Queues an event for the next step. If the inbox is full, messages are dropped, as on a lossy link. The driver must limit the number
+    /// of queued requests.
     pub fn offer(&mut self, event: Event) {
         if matches!(event, Event::Message { .. }) {
-            self.messages += 1;
-            if self.messages > self.settings.inbox_messages_max {
+            self.inbox_message_count += 1;
+            if self.inbox_message_count > self.settings.inbox_messages_max {
                 return;
             }
         }
@@ -133,50 +132,50 @@ impl<M: StateMachine> Replica<M> {
         self.now = self.now.max(now);
         self.wall_ms = wall_ms;
         self.resume_batch(out);
-        if self.owes_execution {
+        if self.execution_deferred {
             if self.inbox.len() == 1 && matches!(self.inbox[0], Event::Durable(ticket) if ticket > self.durable) {
-                return self.admit(out);
+                return self.process_inbox(out);
             }
-            // Every other event finds the state that it would have found without the delay.
-            self.owes_execution = false;
+            // Any other event must see the state that it would have seen without the deferral.
+            self.execution_deferred = false;
             self.execute(out);
         }
-        if self.life.is_outdated() {
-            return self.refuse_all(out);
+        if self.lifecycle.is_outdated() {
+            return self.reject_all_requests(out);
         }
-        self.admit(out);
-        self.housekeep(out);
-        if self.life.vote().and_then(|protocol| protocol.wake_at()).is_some_and(|at| at <= self.now) {
+        self.process_inbox(out);
+        self.run_housekeeping(out);
+        if self.lifecycle.protocol().and_then(|protocol| protocol.wake_at()).is_some_and(|at| at <= self.now) {
             self.inputs.push_back(AnyInput::Tick);
         }
         loop {
-            if self.unanswered.again_at().is_some_and(|at| at <= self.now) {
-                self.ask_again();
+            if self.protocol_retry.retry_at().is_some_and(|at| at <= self.now) {
+                self.retry_unanswered();
             }
-            self.execute_unless_voting(out);
-            self.keep_time(out);
+            self.execute_or_defer(out);
+            self.propose_tick_if_due(out);
             self.propose(out);
-            self.barrier(out);
-            if !self.replicate(out) {
+            self.request_barrier(out);
+            if !self.step_protocol(out) {
                 break;
             }
         }
-        if self.life.is_outdated() {
-            return self.refuse_all(out);
+        if self.lifecycle.is_outdated() {
+            return self.reject_all_requests(out);
         }
         if !self.is_applying() {
-            self.reply(out);
+            self.serve_ready_reads(out);
         }
         self.push_feed(out);
-        self.store(out);
+        self.flush_changes(out);
         if std::mem::take(&mut self.reconfigured) {
             out.configuration = Some(self.settings.configuration.clone());
         }
     }
 
-    /// The group has moved on to a feature level that this program does not know. Clients are told to ask another member, and nothing
-    /// reaches the disk.
-    fn refuse_all(&mut self, out: &mut Output) {
+    /// The group has moved to a feature level that this release does not support. Rejects requests so that clients try another member, and
+    /// writes nothing to disk.
+    fn reject_all_requests(&mut self, out: &mut Output) {
         out.records.clear();
         out.sends.clear();
         for event in self.inbox.drain(..) {
@@ -186,36 +185,37 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The latest time for the next [`Replica::step`], if nothing is offered before.
+    /// The deadline for the next [`Replica::step`], unless an event is offered earlier.
     pub fn wake_at(&self) -> Time {
-        if self.life.is_outdated() {
+        if self.lifecycle.is_outdated() {
             return Time(u64::MAX);
         }
-        if self.owes_execution || self.is_applying() {
+        if self.execution_deferred || self.is_applying() {
             return self.now;
         }
-        // On a busy replica other events cause steps anyway, and those do the housekeeping. So it waits half a heartbeat longer before it
-        // asks for a step of its own.
+        // On a busy replica, other events trigger steps that also do the housekeeping. Wait an extra half heartbeat before requesting a
+        // dedicated step.
         let mut at = self.housekeeping_at + self.settings.config.heartbeat / 2;
-        let protocol = self.life.vote().and_then(|protocol| protocol.wake_at());
+        let protocol = self.lifecycle.protocol().and_then(|protocol| protocol.wake_at());
         // Nothing is proposed during an epoch change.
-        let proposals = [self.flights.wake_at(), self.batch_at(), self.bundle.wake_at()];
-        let flights = proposals.into_iter().flatten().min().filter(|_| !self.life.changes_epoch());
-        let others = [protocol, flights, self.reads.wake_at(), self.unanswered.again_at(), self.transfers.wake_at(), self.follow_at()];
-        for other in others.into_iter().chain([self.tick_at()]).flatten() {
+        let proposals = [self.inflight.wake_at(), self.next_batch_at(), self.bundler.wake_at()];
+        let flights = proposals.into_iter().flatten().min().filter(|_| !self.lifecycle.is_changing_epoch());
+        let others =
+            [protocol, flights, self.reads.wake_at(), self.protocol_retry.retry_at(), self.transfers.wake_at(), self.feed_request_at()];
+        for other in others.into_iter().chain([self.next_tick_at()]).flatten() {
             at = at.min(other);
         }
         at
     }
 
-    /// The records of the protocol that still matter. Once they are written as a checkpoint, the log before it can be truncated.
+    /// The protocol records that recovery still needs. Once they are written as a checkpoint, the log before it can be truncated.
     pub fn checkpoint(&self) -> Vec<Bytes> {
         self.checkpoint_lazily().collect()
     }
 
-    /// The same records, encoded one at a time.
+    /// Like [`checkpoint`](Self::checkpoint), but encodes the records lazily.
     pub fn checkpoint_lazily(&self) -> Records {
-        self.life.records()
+        self.lifecycle.records()
     }
 
     /// The state machine, for reads that the replica has allowed.
@@ -223,14 +223,14 @@ impl<M: StateMachine> Replica<M> {
         &self.machine
     }
 
-    /// How far the state has been applied.
+    /// The applied position.
     pub fn mark(&self) -> Mark<Bytes> {
         self.sequencer.mark()
     }
 
-    /// The whole applied state as the engine keeps it, and the encoded mark that belongs to it.
+    /// The encoded mark, and all state entries at that mark in the engine's form.
     pub fn snapshot(&self) -> (Bytes, Vec<(Bytes, Bytes)>) {
-        (self.sequencer.mark().to_bytes(), self.image())
+        (self.sequencer.mark().to_bytes(), self.state_entries())
     }
 
     /// The stamp for a reply that touches no state.
@@ -243,9 +243,9 @@ impl<M: StateMachine> Replica<M> {
         self.machine.digest().rotate_left(1) ^ self.executed.digest()
     }
 
-    /// Whether the engine may use its newest format for this replica's state.
-    pub fn may_pack(&self) -> bool {
-        self.holds_state() && self.settings.configuration.level >= concur_peers::PACKED_LEVEL
+    /// Whether the engine may use the packed format for this replica's state.
+    pub fn can_use_packed_format(&self) -> bool {
+        self.has_state() && self.settings.configuration.level >= concur_peers::PACKED_FORMAT_LEVEL
     }
 
     /// The replica's settings.
@@ -263,12 +263,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// All members except this one.
     pub(crate) fn other_members(&self) -> ReplicaSet {
-        self.settings.configuration.everyone().without(self.me())
+        self.settings.configuration.member_ids().without(self.me())
     }
 
     /// The ticket of the last record that the protocol persisted.
     pub(crate) fn persisted(&self) -> Ticket {
-        Ticket(self.ticket_base + self.life.vote().map_or(0, |protocol| protocol.persisted().0))
+        Ticket(self.ticket_base + self.lifecycle.protocol().map_or(0, |protocol| protocol.persisted().0))
     }
 }
 

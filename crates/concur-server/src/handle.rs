@@ -1,83 +1,83 @@
-//! The request handle: all that may be asked of a group on this node, whatever its state machine. Front ends and embedding programs hold
-//! it, and know nothing else of the node; what only a key-value store has is in [`store`].
+//! The request handle: the interface to a group on this node, for any state machine. Frontends and embedding applications use only this;
+//! the parts specific to key-value stores are in [`store`].
 //!
-//! Requests cross to the node's thread by one bounded queue, each answer comes back by a one-shot channel: no task is spawned and no lock
-//! taken for a request. When the queue is full a request is refused at once. Every request is answered once.
+//! Requests reach the node's thread through one bounded queue, and each response returns on a one-shot channel, so a request spawns no task
+//! and takes no lock. When the queue is full, a request is rejected immediately. Every request receives exactly one response.
 
-mod known;
-mod pulse;
+mod auth_cache;
+mod serving_state;
 mod session;
 pub mod store;
 pub(crate) mod token;
 
-pub use known::{Known, TOKEN_TTL};
-pub use pulse::Pulse;
+pub use auth_cache::{AuthCache, TOKEN_TTL};
+pub use serving_state::ServingState;
 pub use session::Session;
-pub use token::{ReadOptions, TokenAnswer, TokenRefused, Tokened};
+pub use token::{ReadOptions, TokenRefused, TokenRequest, TokenResult};
 
 use bytes::Bytes;
 use concur_core::{Footprint, Frontier, GroupId, ReadToken, SessionId, StateMachine, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Member, Outcome};
-pub use concur_replica::{BATCHES_IN_FLIGHT_MAX, Consistency, InSession, Level, PENDING_COMMANDS_MAX, Refused, Reply, Stamp};
-use concur_store::engine::{EngineError, EngineRead, View};
+pub use concur_replica::{BATCHES_IN_FLIGHT_MAX, Consistency, Level, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp};
+use concur_store::engine::{EngineError, EngineReader, StateView};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// How often a change is retried after a temporary refusal.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between retries of a change after a transient rejection.
+const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The answer to a command or a query.
+/// The result of a command or a query.
 pub type Answer = Result<Reply, Refused>;
 
 /// Why a change of membership or strategy did not succeed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReconfigureError {
-    /// The group refuses the change; nothing was done.
+    /// The group rejected the change; it had no effect.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// This member did not answer, or not in time.
+    /// This member could not process the request, or timed out.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
-/// Called once with the state of a read, on the node's thread.
-pub type Look<M> = Box<dyn FnOnce(Result<(&M, Stamp), Refused>) + Send>;
+/// A callback that is called once with the state for a read, on the node's thread.
+pub type ReadCallback<M> = Box<dyn FnOnce(Result<(&M, Stamp), Refused>) + Send>;
 
 /// A request to a group.
-pub enum Ask<M> {
+pub enum GroupRequest<M> {
     /// Apply a command.
     Command {
-        /// Its place in a session, if it has one.
-        session: Option<InSession>,
-        /// In the state machine's encoding.
+        /// The command's position in a session, if any.
+        session: Option<SessionPosition>,
+        /// The command, in the state machine's encoding.
         body: Bytes,
         /// When the caller stops waiting.
         deadline: Instant,
-        /// Where the answer goes.
+        /// Receives the response.
         reply: oneshot::Sender<Answer>,
     },
     /// Serve a read or a write after everything that a token covers.
     Token {
-        /// What the client has seen and written.
+        /// The client's read token.
         token: ReadToken,
-        /// What is asked.
-        what: Tokened,
+        /// The read or write to perform.
+        kind: TokenRequest,
         /// When the caller stops waiting.
         deadline: Instant,
-        /// Where the answer goes.
-        reply: oneshot::Sender<TokenAnswer>,
+        /// Receives the response.
+        reply: oneshot::Sender<TokenResult>,
     },
     /// Open a session.
-    Open {
-        /// Its name, drawn at random.
+    OpenSession {
+        /// The session's random id.
         session: SessionId,
         /// When the caller stops waiting.
         deadline: Instant,
-        /// Where the answer goes.
+        /// Receives the response.
         reply: oneshot::Sender<Answer>,
     },
-    /// Answer a query in the state machine's encoding.
+    /// Run a query in the state machine's encoding.
     Query {
         /// The read's consistency.
         consistency: Consistency,
@@ -85,19 +85,19 @@ pub enum Ask<M> {
         body: Bytes,
         /// When the caller stops waiting.
         deadline: Instant,
-        /// Where the answer goes.
+        /// Receives the response.
         reply: oneshot::Sender<Answer>,
     },
-    /// Look at the state.
-    Look {
+    /// Read the state through a callback.
+    Read {
         /// The read's consistency.
         consistency: Consistency,
-        /// What is read.
+        /// The part of the state that is read.
         footprint: Footprint,
         /// When the caller stops waiting.
         deadline: Instant,
         /// The function to call with the state.
-        run: Look<M>,
+        callback: ReadCallback<M>,
     },
     /// Change the membership or the strategy.
     Change {
@@ -105,80 +105,84 @@ pub enum Ask<M> {
         change: Change,
         /// When the caller stops waiting.
         deadline: Instant,
-        /// Where the answer goes; its body is a [`concur_peers::Outcome`].
+        /// Receives the response, whose body is a [`concur_peers::Outcome`].
         reply: oneshot::Sender<Answer>,
     },
-    /// Get access to the whole applied state in the engine, after a read barrier if one completes in time.
-    Kept {
+    /// Access the entire applied state in the engine, after a read barrier if one completes in time.
+    Snapshot {
         /// When the node stops waiting for the barrier.
         deadline: Instant,
-        /// Where the answer goes.
-        reply: oneshot::Sender<Kept>,
+        /// Receives the response.
+        reply: oneshot::Sender<SnapshotSource>,
     },
     /// Report the group's status.
     Status(oneshot::Sender<GroupStatus>),
-    /// Give unused space of the storage engine back to the file system.
+    /// Return the storage engine's unused space to the file system.
     Defragment(oneshot::Sender<Result<(), DefragmentError>>),
 }
 
-/// Why the storage engine gives no space back.
+/// Why a defragmentation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DefragmentError {
     /// An open snapshot still needs its pages.
-    #[error("a snapshot is being taken; try again when it is done")]
+    #[error("a snapshot is in progress; retry when it has finished")]
     Busy,
-    /// The disk has no room for moving the data.
-    #[error("the disk has too little room to move what is kept")]
+    /// The disk has too little free space to move the data.
+    #[error("the disk has too little free space to defragment")]
     NoSpace,
     /// The node or its engine has stopped.
     #[error("the node is stopping")]
     Stopped,
 }
 
-/// A group's state in the engine, with everything that this node had applied.
+/// Access to a group's state in the engine, including everything that this node had applied when it was requested.
 #[derive(Clone)]
-pub struct Kept {
-    pub(crate) engine: Arc<dyn EngineRead>,
+pub struct SnapshotSource {
+    pub(crate) engine: Arc<dyn EngineReader>,
     pub(crate) group: GroupId,
-    /// Whether it holds everything that was acknowledged when it was asked for.
+    /// Whether the state includes every write that was acknowledged before the request.
     pub caught_up: bool,
 }
 
-impl Kept {
+impl SnapshotSource {
     /// Opens an immutable view. It reads from the disk, so do not call it on the node's thread.
-    pub fn view(&self) -> Result<View, EngineError> {
-        let nothing = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
-        self.engine.view(self.group)?.ok_or_else(nothing)
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read or has no state for the group.
+    pub fn view(&self) -> Result<StateView, EngineError> {
+        let missing_state = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
+        self.engine.view(self.group)?.ok_or_else(missing_state)
     }
 }
 
-impl std::fmt::Debug for Kept {
+impl std::fmt::Debug for SnapshotSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Kept").field("group", &self.group).field("caught_up", &self.caught_up).finish_non_exhaustive()
+        f.debug_struct("SnapshotSource").field("group", &self.group).field("caught_up", &self.caught_up).finish_non_exhaustive()
     }
 }
 
 /// A member of a group, as one node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// What the configuration says of it.
+    /// The member's entry in the configuration.
     pub member: Member,
-    /// Its id.
+    /// The member's id.
     pub node: u64,
-    /// Whether it was heard lately; a node hears itself.
+    /// Whether the member is currently connected. Always true for this node.
     pub heard: bool,
-    /// The epoch that it reported.
+    /// The epoch that the member reported.
     pub epoch: u64,
-    /// By how many decisions it lags behind this node, if it is in the same epoch.
+    /// The number of decisions by which the member lags behind this node, if it is in the same epoch.
     pub lag: Option<u64>,
-    /// Where clients reach it, if it said so.
+    /// The member's client URLs, if it has advertised them.
     pub client_urls: Vec<String>,
-    /// The name it was started with, if it was added by address alone and has reported one.
+    /// The name that the member was started with, if it was added by address only and has reported one.
     pub started_as: String,
 }
 
 impl MemberStatus {
-    /// Its name: the one it was started with, if the configuration has only its address.
+    /// The member's name. If the configuration has only its address, this is the name that it was started with.
     pub fn name(&self) -> &str {
         if self.started_as.is_empty() { &self.member.name } else { &self.started_as }
     }
@@ -187,19 +191,19 @@ impl MemberStatus {
 /// A group's status, as one node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// The configuration in force.
+    /// The current configuration.
     pub configuration: Arc<Configuration>,
-    /// What this node is in it: "voter", "observer", "joining", "sealed", "removed".
+    /// This node's role in the configuration: "voter", "observer", "joining", "sealed" or "removed".
     pub seat: &'static str,
-    /// The change that this node proposed and that is not decided, in words.
+    /// A description of this node's pending membership change, if any.
     pub change: Option<String>,
-    /// If this node leads and another voter is preferred: who, and what the hand-over waits for, in words.
+    /// If this node is the leader and another voter is preferred: a description of that voter and of what delays the transfer.
     pub lead_waits: Option<String>,
-    /// How long the latest epoch change took here.
+    /// The duration of the latest epoch change on this node.
     pub passage: Option<Duration>,
     /// All members.
     pub members: Vec<MemberStatus>,
-    /// The member whose feed this node follows; 0: none.
+    /// The member whose feed this node follows, or 0.
     pub follows: u64,
     /// The group.
     pub group: GroupId,
@@ -207,50 +211,50 @@ pub struct GroupStatus {
     pub namespace: String,
     /// The strategy.
     pub strategy: &'static str,
-    /// "leader", "follower", "candidate", "replica".
+    /// This node's protocol role: "leader", "follower", "candidate" or "replica".
     pub role: &'static str,
     /// The epoch.
     pub epoch: u64,
-    /// The member that leads or acts as the leader, by id; 0: none known.
+    /// The id of the leader or acting leader, or 0 if none is known.
     pub leader: u64,
-    /// Its term, or the protocol's equivalent.
+    /// The leader's term, or the protocol's equivalent.
     pub term: u64,
-    /// Instances applied.
+    /// The number of applied instances.
     pub executed: u64,
-    /// Exactly what is applied here: [`Consistency::After`] this, a read of any member misses nothing of it.
+    /// The exact applied position. A read with [`Consistency::After`] this position sees all of it, on any member.
     pub applied: Frontier,
-    /// How many applied instances the engine holds durably.
+    /// The number of applied instances that the engine has stored durably.
     pub stored: u64,
-    /// Instances known and not applied.
+    /// The number of instances that are known but not yet applied.
     pub behind: u64,
-    /// Commands that wait.
+    /// The number of pending commands.
     pub pending: u64,
     /// The store's revision; 0 if it has none.
     pub revision: u64,
-    /// The members that vote, by id.
+    /// The ids of the voters.
     pub voters: Vec<u64>,
-    /// What is wrong, in words.
+    /// Descriptions of current errors.
     pub errors: Vec<String>,
-    /// This node, by id.
+    /// This node's id.
     pub node: u64,
-    /// Proposals that failed here, ever.
+    /// The total number of proposals that failed on this node.
     pub failed: u64,
-    /// Bytes that the storage takes on disk, and of these, how many are in use; 0 where the group has no store.
+    /// The size of the storage on disk, or 0 if the group has no store.
     pub storage_bytes: u64,
-    /// See [`GroupStatus::storage_bytes`].
+    /// The part of [`GroupStatus::storage_bytes`] that is in use.
     pub storage_used_bytes: u64,
-    /// The kinds of the store's armed alarms.
+    /// The store's active alarms.
     pub alarms: Vec<concur_kv::AlarmKind>,
 }
 
 /// A handle to one group on one node.
 pub struct Handle<M> {
-    asks: mpsc::Sender<Ask<M>>,
+    requests: mpsc::Sender<GroupRequest<M>>,
 }
 
 impl<M> Clone for Handle<M> {
     fn clone(&self) -> Self {
-        Self { asks: self.asks.clone() }
+        Self { requests: self.requests.clone() }
     }
 }
 
@@ -261,148 +265,188 @@ impl<M> std::fmt::Debug for Handle<M> {
 }
 
 impl<M: StateMachine> Handle<M> {
-    /// Returns a handle and its queue, which holds at most `asks_max` requests.
-    pub fn new(asks_max: usize) -> (Self, mpsc::Receiver<Ask<M>>) {
-        let (asks, receiver) = mpsc::channel(asks_max);
-        (Self { asks }, receiver)
+    /// Returns a handle and its queue, which holds at most `requests_max` requests.
+    pub fn new(requests_max: usize) -> (Self, mpsc::Receiver<GroupRequest<M>>) {
+        let (requests, receiver) = mpsc::channel(requests_max);
+        (Self { requests }, receiver)
     }
 
     /// Proposes a command and waits for its reply. Within a session the group applies it at most once.
-    pub async fn execute(&self, session: Option<InSession>, body: Bytes, timeout: Duration) -> Answer {
-        self.execute_by(session, body, Instant::now() + timeout).await
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused::Busy`] if the queue is full, [`Refused::Stopping`] if the node is shutting down, and [`Refused::Unknown`] if the
+    /// command may or may not be applied. See [`Refused`] for the other cases.
+    pub async fn execute(&self, session: Option<SessionPosition>, body: Bytes, timeout: Duration) -> Answer {
+        self.execute_until(session, body, Instant::now() + timeout).await
     }
 
-    /// Queues the command at once.
-    pub(crate) fn execute_by(&self, session: Option<InSession>, body: Bytes, deadline: Instant) -> impl Future<Output = Answer> {
-        let answer = self.queue(|reply| Ask::Command { session, body, deadline, reply });
-        async { answer?.await.unwrap_or(Err(Refused::Unknown)) }
+    /// Enqueues the command immediately, before the returned future is polled.
+    pub(crate) fn execute_until(&self, session: Option<SessionPosition>, body: Bytes, deadline: Instant) -> impl Future<Output = Answer> {
+        let response = self.enqueue(|reply| GroupRequest::Command { session, body, deadline, reply });
+        async { response?.await.unwrap_or(Err(Refused::Unknown)) }
     }
 
     /// Opens a session.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`execute`](Self::execute).
     pub async fn open_session(&self, session: SessionId, timeout: Duration) -> Answer {
         let deadline = Instant::now() + timeout;
-        self.ask(|reply| Ask::Open { session, deadline, reply }).await?
+        self.request(|reply| GroupRequest::OpenSession { session, deadline, reply }).await?
     }
 
-    /// Answers a query at a [`Level`], or at a more exact [`Consistency`].
+    /// Runs a query at a [`Level`], or at a more specific [`Consistency`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full, the node is shutting down, or the read cannot be served at that level before the timeout.
     pub async fn query(&self, level: impl Into<Consistency>, body: Bytes, timeout: Duration) -> Answer {
         let (consistency, deadline) = (level.into(), Instant::now() + timeout);
-        self.ask(|reply| Ask::Query { consistency, body, deadline, reply }).await?
+        self.request(|reply| GroupRequest::Query { consistency, body, deadline, reply }).await?
     }
 
-    /// Reads the state at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one key.
-    pub async fn look<T, F>(
+    /// Calls `read` with the state, at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one key.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`query`](Self::query), and with [`Refused::NeedsQuery`] if a partial order cannot serve the read through
+    /// a callback.
+    pub async fn read_with<T, F>(
         &self,
         level: impl Into<Consistency>,
         footprint: Footprint,
         timeout: Duration,
-        look: F,
+        read: F,
     ) -> Result<(T, Stamp), Refused>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.look_by(level.into(), footprint, Instant::now() + timeout, look).await
+        self.read_until(level.into(), footprint, Instant::now() + timeout, read).await
     }
 
-    pub(crate) async fn look_by<T, F>(
+    pub(crate) async fn read_until<T, F>(
         &self,
         consistency: Consistency,
         footprint: Footprint,
         deadline: Instant,
-        look: F,
+        read: F,
     ) -> Result<(T, Stamp), Refused>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        let ask = |reply: oneshot::Sender<Result<(T, Stamp), Refused>>| Ask::Look {
+        let make_request = |reply: oneshot::Sender<Result<(T, Stamp), Refused>>| GroupRequest::Read {
             consistency,
             footprint,
             deadline,
-            run: Box::new(move |state| {
-                // Skip the work if the caller has left.
+            callback: Box::new(move |state| {
+                // Skip the work if the caller has gone away.
                 if !reply.is_closed() {
-                    let _ = reply.send(state.map(|(machine, stamp)| (look(machine), stamp)));
+                    let _ = reply.send(state.map(|(machine, stamp)| (read(machine), stamp)));
                 }
             }),
         };
-        self.ask(ask).await?
+        self.request(make_request).await?
     }
 
     /// Changes the membership or the strategy. The reply's body is a [`concur_peers::Outcome`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full, the node is shutting down, or the request times out. A change that the group rejects is
+    /// reported in the outcome.
     pub async fn change(&self, change: Change, timeout: Duration) -> Answer {
-        self.change_by(change, Instant::now() + timeout).await
+        self.change_until(change, Instant::now() + timeout).await
     }
 
-    pub(crate) async fn change_by(&self, change: Change, deadline: Instant) -> Answer {
-        self.ask(|reply| Ask::Change { change, deadline, reply }).await?
+    pub(crate) async fn change_until(&self, change: Change, deadline: Instant) -> Answer {
+        self.request(|reply| GroupRequest::Change { change, deadline, reply }).await?
     }
 
-    /// Changes the membership or the strategy. Retries until the timeout while `passes` calls the refusal temporary, as any request waits
-    /// for a quorum: a member whose disk stalled, or that was not yet heard in this epoch, may be back in a moment.
-    pub(crate) async fn change_patiently(&self, change: Change, timeout: Duration, passes: fn(&ChangeError) -> bool) -> Answer {
+    /// Changes the membership or the strategy, retrying until the timeout while `is_transient` accepts the rejection. This matches how
+    /// other requests wait for a quorum: a member whose disk stalled, or that has not yet reported in this epoch, may return shortly.
+    pub(crate) async fn change_with_retry(&self, change: Change, timeout: Duration, is_transient: fn(&ChangeError) -> bool) -> Answer {
         let deadline = Instant::now() + timeout;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let reply = self.change(change.clone(), left).await?;
-            let waits = matches!(Outcome::from_bytes(&reply.body), Ok(Outcome::Refused(why)) if passes(&why));
-            if !waits || deadline.saturating_duration_since(Instant::now()) <= LOOK_INTERVAL {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            let reply = self.change(change.clone(), time_left).await?;
+            let should_retry = matches!(Outcome::from_bytes(&reply.body), Ok(Outcome::Refused(error)) if is_transient(&error));
+            if !should_retry || deadline.saturating_duration_since(Instant::now()) <= CHANGE_RETRY_INTERVAL {
                 return Ok(reply);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(CHANGE_RETRY_INTERVAL).await;
         }
     }
 
-    /// Changes the membership or the strategy, and returns the resulting configuration. Waits up to `timeout` while another change is under
-    /// way or too few of the next voters are available.
+    /// Changes the membership or the strategy, and returns the resulting configuration. Waits up to `timeout` while another change is in
+    /// progress or too few of the new voters are available.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ReconfigureError::Change`] if the group rejects the change, and [`ReconfigureError::Refused`] if this member cannot
+    /// process the request in time.
     pub async fn reconfigure(&self, change: Change, timeout: Duration) -> Result<Configuration, ReconfigureError> {
-        let passes = |why: &ChangeError| matches!(why, ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. });
-        let reply = self.change_patiently(change, timeout, passes).await?;
+        let is_transient = |error: &ChangeError| matches!(error, ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. });
+        let reply = self.change_with_retry(change, timeout, is_transient).await?;
         match Outcome::from_bytes(&reply.body) {
             Ok(Outcome::Done(configuration)) => Ok(configuration),
-            Ok(Outcome::Refused(why)) => Err(why.into()),
-            // The replica encoded it.
+            Ok(Outcome::Refused(error)) => Err(error.into()),
+            // Unreachable in practice, because the replica encoded the outcome.
             Err(_) => Err(Refused::Unknown.into()),
         }
     }
 
-    /// The whole applied state. It includes every write acknowledged so far, if the other members answer in time. In a namespace ordered
-    /// per key it is this node's own state.
-    pub async fn kept(&self, timeout: Duration) -> Result<Kept, Refused> {
-        self.kept_by(Instant::now() + timeout).await
+    /// Returns access to the entire applied state. It includes every write acknowledged so far, if the other members respond in time. In a
+    /// namespace ordered per key it is this node's own state.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full, the node is shutting down, or its engine has failed.
+    pub async fn snapshot_source(&self, timeout: Duration) -> Result<SnapshotSource, Refused> {
+        self.snapshot_source_until(Instant::now() + timeout).await
     }
 
-    pub(crate) async fn kept_by(&self, deadline: Instant) -> Result<Kept, Refused> {
-        self.ask(|reply| Ask::Kept { deadline, reply }).await
+    pub(crate) async fn snapshot_source_until(&self, deadline: Instant) -> Result<SnapshotSource, Refused> {
+        self.request(|reply| GroupRequest::Snapshot { deadline, reply }).await
     }
 
-    /// The group's status.
+    /// Returns the group's status.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full or the node has stopped.
     pub async fn status(&self) -> Result<GroupStatus, Refused> {
-        self.ask(Ask::Status).await
+        self.request(GroupRequest::Status).await
     }
 
-    /// Has the storage engine give unused space back to the file system.
+    /// Returns the storage engine's unused space to the file system.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a snapshot is in progress, the disk has too little free space, or the node or its engine has stopped.
     pub async fn defragment(&self) -> Result<(), DefragmentError> {
-        self.ask(Ask::Defragment).await.unwrap_or(Err(DefragmentError::Stopped))
+        self.request(GroupRequest::Defragment).await.unwrap_or(Err(DefragmentError::Stopped))
     }
 
-    /// Whether the node has stopped taking requests.
+    /// Whether the node has stopped accepting requests.
     pub(crate) fn is_closed(&self) -> bool {
-        self.asks.is_closed()
+        self.requests.is_closed()
     }
 
-    async fn ask<T>(&self, ask: impl FnOnce(oneshot::Sender<T>) -> Ask<M>) -> Result<T, Refused> {
-        // Without an answer the node is gone: what was proposed may still be applied.
-        self.queue(ask)?.await.map_err(|_| Refused::Unknown)
+    async fn request<T>(&self, make_request: impl FnOnce(oneshot::Sender<T>) -> GroupRequest<M>) -> Result<T, Refused> {
+        // A dropped sender means that the node has stopped. The proposal may still be applied.
+        self.enqueue(make_request)?.await.map_err(|_| Refused::Unknown)
     }
 
-    fn queue<T>(&self, ask: impl FnOnce(oneshot::Sender<T>) -> Ask<M>) -> Result<oneshot::Receiver<T>, Refused> {
-        let (reply, answer) = oneshot::channel();
-        self.asks.try_send(ask(reply)).map_err(|error| match error {
+    fn enqueue<T>(&self, make_request: impl FnOnce(oneshot::Sender<T>) -> GroupRequest<M>) -> Result<oneshot::Receiver<T>, Refused> {
+        let (reply, response) = oneshot::channel();
+        self.requests.try_send(make_request(reply)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Refused::Busy,
             mpsc::error::TrySendError::Closed(_) => Refused::Stopping,
         })?;
-        Ok(answer)
+        Ok(response)
     }
 }

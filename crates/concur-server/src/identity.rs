@@ -1,9 +1,9 @@
-//! Who answers clients of etcd's API, and in which version of it.
+//! The identity that a node presents to etcd clients, and the etcd API version.
 
-/// The version of etcd's API that is spoken.
+/// The version of the etcd API that Concur implements.
 pub const ETCD_VERSION: &str = "3.7.0";
 
-/// Who answers.
+/// The cluster and member ids in response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.

@@ -1,33 +1,35 @@
-//! The node, and the front ends on it.
+//! The server: a node, and the frontends that serve it to clients.
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 //!
 //! ```text
-//!   serve ──▶ etcd · native        front ends, each in a folder of its own: they ask a handle
-//!                  │
-//!               handle             what may be asked of a group: command, read at a level, watch, change, status
-//!                  │
-//!             node::driver         groups, their replicas, the log and the engine; node::peers: streams to the other members
+//!  serve ──▶ etcd · native        frontends, one directory each: they send requests to a handle
+//!                 │
+//!              handle             the requests of a group: command, read at a level, watch, reconfigure, status
+//!                 │
+//!            node::driver         groups, their replicas, the log and the engine; node::peers: streams to the other members
 //! ```
 //!
-//! [`node`] opens the lower half, and `fronts` puts the upper half on it. The driver and the links to other members know no front end. Without the feature
-//! `serve` there is only the lower half, for members of one program: no HTTP, TLS, gRPC, tokens or metrics.
+//! [`node`] opens the lower half, and `fronts` adds the upper half. The driver and the peer links do not depend on any frontend. Without
+//! the `serve` feature only the lower half is built, for members that share a process: no HTTP, TLS, gRPC, tokens or metrics.
 //!
-//! [`serve`] speaks HTTP/1 and HTTP/2 on one port, and [`etcd::front`] sends each request to the service that its path names. A front end
-//! turns the request into a command or a query and gives it to a [`handle`]. The [`node`] passes it to the replica and brings the answer
-//! back. [`auth`] identifies the user, [`watch`] sends the store's changes to watchers, and [`metrics`] counts.
+//! [`serve`] serves HTTP/1 and HTTP/2 on one port, and [`etcd::frontend`] routes each request by its path. A frontend converts the request
+//! into a command or a query and submits it to a [`handle`]. The [`node`] passes it to the replica and returns the response. [`auth`]
+//! authenticates the user, [`watch`] sends the store's changes to watchers, and [`metrics`] exports Prometheus metrics.
 //!
-//! Only this crate and the client know sockets and tokio.
+//! Only this crate and the client depend on sockets and tokio.
 
-// What only listeners and dialling use.
+// Some items are used only by listeners and dialling, which need the `serve` feature.
 #![cfg_attr(not(feature = "serve"), allow(dead_code))]
 
 #[cfg(feature = "serve")]
 pub mod auth;
 #[cfg(feature = "serve")]
+mod chunked_response;
+#[cfg(feature = "serve")]
 pub mod etcd;
 #[cfg(feature = "serve")]
-mod fronts;
+mod frontends;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -42,12 +44,10 @@ pub mod native;
 pub mod node;
 #[cfg(feature = "serve")]
 pub mod offline;
-#[cfg(feature = "serve")]
-mod parts;
 mod random;
-mod seldom;
 #[cfg(feature = "serve")]
 pub mod serve;
+mod wake_gate;
 pub mod watch;
 
 pub use concur_tls::ClientName;

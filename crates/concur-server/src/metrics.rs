@@ -1,20 +1,20 @@
-//! What a node counts and measures, and the page that shows it.
+//! A node's Prometheus metrics, and their exposition.
 //!
-//! One [`Metrics`] a node and namespace, with a registry of its own, so that several nodes can live in one program. The names that etcd's
-//! dashboards use stand beside our own `concur_*`, which carry namespace, strategy and region. Frequent events increment counters that were
-//! looked up once; states (leader, sizes, revisions) are read at each scrape.
+//! There is one [`Metrics`] per node and namespace, each with its own registry, so that several nodes can share a process. The names that
+//! etcd's dashboards use are exported alongside `concur_*` names, which have namespace, strategy and region labels. Frequent events
+//! increment counters that are looked up once; gauges (leader, sizes, revisions) are read at each scrape.
 //!
-//! The text is OpenMetrics if the scraper asks for it, and Prometheus' own otherwise (`plain`). Client traffic counts the bytes on the
-//! wire, in every protocol. Not here: traces and logs.
+//! The format is OpenMetrics if the scraper requests it, and otherwise the Prometheus text format (`prometheus_text`). Client traffic
+//! counts the bytes on the wire for every protocol. Traces and logs are not handled here.
 
-mod ending;
+mod counted_stream;
 mod epochs;
 mod peers;
-mod plain;
 mod process;
+mod prometheus_text;
 
-pub use ending::Ending;
-pub use peers::{PeerMetrics, ToPeer};
+pub use counted_stream::CountedStream;
+pub use peers::{OutboundMetrics, PeerMetrics};
 
 use std::fmt::Write as _;
 use std::future::Future;
@@ -32,21 +32,21 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tonic::{Code, Response, Status};
 
-use crate::handle::Pulse;
+use crate::handle::ServingState;
 use crate::handle::store::Status as NodeStatus;
 use crate::identity::{ETCD_VERSION, Identity};
-use crate::serve::Traffic;
-use crate::watch::Counts;
+use crate::serve::TrafficCounters;
+use crate::watch::WatchStats;
 
-/// The content type of the page.
+/// The content type of OpenMetrics responses.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The content type for scrapers that do not ask for OpenMetrics.
-pub const PLAIN_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// The content type for scrapers that do not request OpenMetrics.
+pub const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 macro_rules! calls {
     ($($call:ident $kind:literal $service:literal $method:literal;)*) => {
-        /// A call of the API that is counted.
+        /// An RPC that is counted in the metrics.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[allow(missing_docs)]
         pub enum Call { $($call),* }
@@ -111,7 +111,7 @@ calls! {
 
 /// Labels of a started call.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Started {
+struct StartedLabels {
     grpc_type: &'static str,
     grpc_service: &'static str,
     grpc_method: &'static str,
@@ -119,52 +119,52 @@ struct Started {
 
 /// Labels of a handled call.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Handled {
+struct HandledLabels {
     grpc_type: &'static str,
     grpc_service: &'static str,
     grpc_method: &'static str,
     grpc_code: &'static str,
 }
 
-/// Makes histograms of durations with etcd's buckets.
+/// Creates duration histograms with etcd's buckets.
 #[derive(Debug, Clone, Copy)]
-pub struct Seconds {
+pub struct DurationBuckets {
     first: f64,
     count: u16,
 }
 
-impl MetricConstructor<Histogram> for Seconds {
+impl MetricConstructor<Histogram> for DurationBuckets {
     fn new_metric(&self) -> Histogram {
         Histogram::new(exponential_buckets(self.first, 2.0, self.count))
     }
 }
 
-/// Everything counted and measured.
+/// The metrics of one namespace on one node.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
     started: Vec<Counter>,
     succeeded: Vec<Counter>,
-    handled: Family<Handled, Counter>,
+    handled: Family<HandledLabels, Counter>,
     /// The duration of each kind of unary call, created at its first use.
     handling: Vec<OnceLock<Histogram>>,
-    handling_of: Family<Started, Histogram, fn() -> Histogram>,
-    states: States,
-    epochs: Mutex<epochs::Epochs>,
-    /// The strategy with which the node started: the registry has it as a label.
+    handling_family: Family<StartedLabels, Histogram, fn() -> Histogram>,
+    scraped: ScrapedMetrics,
+    epochs: Mutex<epochs::EpochTotals>,
+    /// The strategy at startup, which the registry has as a label.
     strategy: String,
     /// The id that `etcd_server_id` was registered with.
     member_id: u64,
     /// Bytes to and from clients.
-    pub traffic: Arc<Traffic>,
-    /// How long the log took to make its tail durable.
+    pub traffic: Arc<TrafficCounters>,
+    /// The duration of log syncs.
     pub wal_fsync_seconds: Histogram,
-    /// How long the disk took for what the storage engine committed.
+    /// The duration of the storage engine's disk commits.
     pub backend_commit_seconds: Histogram,
-    /// The streams between members.
+    /// The metrics of the peer streams.
     pub peers: PeerMetrics,
-    /// What the watches of the namespace count.
-    pub watches: Arc<Counts>,
+    /// The statistics of the namespace's watches.
+    pub watches: Arc<WatchStats>,
     /// How often `/health` succeeded. It is a gauge because etcd's name has no suffix.
     pub health_successes: Gauge,
     /// How often `/health` failed.
@@ -173,7 +173,7 @@ pub struct Metrics {
 
 /// The metrics that are set at each scrape.
 #[derive(Debug, Default)]
-struct States {
+struct ScrapedMetrics {
     has_leader: Gauge,
     is_leader: Gauge,
     is_learner: Gauge,
@@ -199,43 +199,43 @@ struct States {
     puts: Counter,
     deletes: Counter,
     txns: Counter,
-    process: process::Process,
+    process: process::ProcessMetrics,
 }
 
-/// How a node names itself in its own metrics.
+/// The labels of a node's `concur_*` metrics.
 #[derive(Debug, Clone, Default)]
 pub struct Labels {
     /// The namespace.
     pub namespace: String,
-    /// The strategy it runs.
+    /// The namespace's strategy.
     pub strategy: String,
     /// The node's region.
     pub region: String,
 }
 
 impl Metrics {
-    /// Metrics of one node's part of one namespace, all zero.
+    /// Creates the metrics of one namespace on one node, all zero.
     pub fn new(identity: Identity, labels: Labels) -> Self {
         let mut registry = Registry::default();
-        let started = Family::<Started, Counter>::default();
-        let handled = Family::<Handled, Counter>::default();
-        registry.register("grpc_server_started", "Calls started on the server", started.clone());
-        registry.register("grpc_server_handled", "Calls completed on the server, by code", handled.clone());
-        let handling_of = Family::new_with_constructor(handling_seconds as fn() -> Histogram);
-        registry.register("grpc_server_handling_seconds", "How long calls took that are answered once", handling_of.clone());
+        let started = Family::<StartedLabels, Counter>::default();
+        let handled = Family::<HandledLabels, Counter>::default();
+        registry.register("grpc_server_started", "Total number of RPCs started on the server", started.clone());
+        registry.register("grpc_server_handled", "Total number of RPCs completed on the server, by status code", handled.clone());
+        let handling_family = Family::new_with_constructor(handling_seconds as fn() -> Histogram);
+        registry.register("grpc_server_handling_seconds", "Latency of unary RPCs in seconds", handling_family.clone());
         let metrics = Self {
             started: CALLS.iter().map(|&call| started.get_or_create_owned(&started_labels(call))).collect(),
             succeeded: CALLS.iter().map(|&call| handled.get_or_create_owned(&handled_labels(call, "OK"))).collect(),
             handled,
             handling: CALLS.iter().map(|_| OnceLock::new()).collect(),
-            handling_of,
-            states: States::default(),
+            handling_family,
+            scraped: ScrapedMetrics::default(),
             epochs: Mutex::default(),
             strategy: labels.strategy.clone(),
             member_id: identity.member,
             traffic: Arc::default(),
-            wal_fsync_seconds: Seconds { first: 0.001 / 16.0, count: 18 }.new_metric(),
-            backend_commit_seconds: Seconds { first: 0.001 / 16.0, count: 18 }.new_metric(),
+            wal_fsync_seconds: DurationBuckets { first: 0.001 / 16.0, count: 18 }.new_metric(),
+            backend_commit_seconds: DurationBuckets { first: 0.001 / 16.0, count: 18 }.new_metric(),
             peers: PeerMetrics::default(),
             watches: Arc::default(),
             health_successes: Gauge::default(),
@@ -247,109 +247,121 @@ impl Metrics {
 
     fn register(mut self, identity: Identity, labels: Labels) -> Self {
         let mut registry = std::mem::take(&mut self.registry);
-        self.register_states(&mut registry, identity);
-        self.register_counts(&mut registry);
+        self.register_scraped(&mut registry, identity);
+        self.register_counters(&mut registry);
         let Labels { namespace, strategy, region } = labels;
-        let own = [("namespace", namespace), ("strategy", strategy), ("region", region)].map(|(k, v)| (k.into(), v.into()));
-        let concur = registry.sub_registry_with_prefix("concur").sub_registry_with_labels(own.into_iter());
-        let states = &self.states;
-        concur.register("build", "The program", Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]));
-        concur.register("has_leader", "Whether a leader is known", states.has_leader.clone());
-        concur.register("decided", "Proposals decided", states.committed.clone());
-        concur.register("executed", "Proposals applied", states.applied.clone());
-        concur.register("leases", "Leases", states.leases.clone());
-        concur.register("revision", "The current revision", states.revision.clone());
-        concur.register("keys", "Keys in the store", states.keys.clone());
+        let common_labels = [("namespace", namespace), ("strategy", strategy), ("region", region)].map(|(k, v)| (k.into(), v.into()));
+        let concur = registry.sub_registry_with_prefix("concur").sub_registry_with_labels(common_labels.into_iter());
+        let scraped = &self.scraped;
+        concur.register("build", "Build information", Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]));
+        concur.register("has_leader", "Whether a leader is known", scraped.has_leader.clone());
+        concur.register("decided", "Total number of committed proposals", scraped.committed.clone());
+        concur.register("executed", "Total number of applied proposals", scraped.applied.clone());
+        concur.register("leases", "Leases", scraped.leases.clone());
+        concur.register("revision", "The current revision", scraped.revision.clone());
+        concur.register("keys", "Number of keys in the store", scraped.keys.clone());
         self.registry = registry;
         self
     }
 
-    fn register_states(&self, registry: &mut Registry, identity: Identity) {
-        let states = &self.states;
-        registry.register("etcd_server_has_leader", "Whether a leader is known", states.has_leader.clone());
-        registry.register("etcd_server_is_leader", "Whether this member leads", states.is_leader.clone());
-        registry.register("etcd_server_is_learner", "Whether this member does not vote", states.is_learner.clone());
-        registry.register("etcd_server_leader_changes_seen", "Leader changes seen", states.leader_changes.clone());
-        registry.register("etcd_server_proposals_committed", "Proposals decided", states.committed.clone());
-        registry.register("etcd_server_proposals_applied", "Proposals applied", states.applied.clone());
-        registry.register("etcd_server_proposals_pending", "Proposals that wait", states.pending.clone());
-        registry.register("etcd_server_proposals_failed", "Proposals that failed", states.failed.clone());
-        registry.register("etcd_server_quota_backend_bytes", "The store's quota", states.quota.clone());
-        registry.register("etcd_mvcc_db_total_size_in_bytes", "Storage on disk", states.storage.clone());
-        registry.register("etcd_mvcc_db_total_size_in_use_in_bytes", "Storage in use", states.storage_used.clone());
-        registry.register("etcd_debugging_mvcc_keys_total", "Keys in the store", states.keys.clone());
-        registry.register("etcd_debugging_mvcc_current_revision", "The current revision", states.revision.clone());
-        registry.register("etcd_debugging_mvcc_compact_revision", "The compacted revision", states.compacted.clone());
-        registry.register("etcd_network_client_grpc_received_bytes", "Bytes received from clients", states.client_received.clone());
-        registry.register("etcd_network_client_grpc_sent_bytes", "Bytes sent to clients", states.client_sent.clone());
+    fn register_scraped(&self, registry: &mut Registry, identity: Identity) {
+        let scraped = &self.scraped;
+        registry.register("etcd_server_has_leader", "Whether a leader is known", scraped.has_leader.clone());
+        registry.register("etcd_server_is_leader", "Whether this member is the leader", scraped.is_leader.clone());
+        registry.register("etcd_server_is_learner", "Whether this member is a learner", scraped.is_learner.clone());
+        registry.register("etcd_server_leader_changes_seen", "Total number of leader changes seen", scraped.leader_changes.clone());
+        registry.register("etcd_server_proposals_committed", "Total number of committed proposals", scraped.committed.clone());
+        registry.register("etcd_server_proposals_applied", "Total number of applied proposals", scraped.applied.clone());
+        registry.register("etcd_server_proposals_pending", "Number of pending proposals", scraped.pending.clone());
+        registry.register("etcd_server_proposals_failed", "Total number of failed proposals", scraped.failed.clone());
+        registry.register("etcd_server_quota_backend_bytes", "The store's quota in bytes", scraped.quota.clone());
+        registry.register("etcd_mvcc_db_total_size_in_bytes", "Size of the storage on disk in bytes", scraped.storage.clone());
+        registry.register("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the storage in use in bytes", scraped.storage_used.clone());
+        registry.register("etcd_debugging_mvcc_keys_total", "Number of keys in the store", scraped.keys.clone());
+        registry.register("etcd_debugging_mvcc_current_revision", "The current revision", scraped.revision.clone());
+        registry.register("etcd_debugging_mvcc_compact_revision", "The compacted revision", scraped.compacted.clone());
+        registry.register("etcd_network_client_grpc_received_bytes", "Bytes received from clients", scraped.client_received.clone());
+        registry.register("etcd_network_client_grpc_sent_bytes", "Bytes sent to clients", scraped.client_sent.clone());
         for prefix in ["etcd_mvcc", "etcd_debugging_mvcc"] {
-            registry.register(format!("{prefix}_range"), "Ranges read here", states.ranges.clone());
-            registry.register(format!("{prefix}_put"), "Puts asked for here", states.puts.clone());
-            registry.register(format!("{prefix}_delete"), "Deletes asked for here", states.deletes.clone());
-            registry.register(format!("{prefix}_txn"), "Transactions asked for here", states.txns.clone());
+            registry.register(format!("{prefix}_range"), "Total number of range requests served by this member", scraped.ranges.clone());
+            registry.register(format!("{prefix}_put"), "Total number of put requests served by this member", scraped.puts.clone());
+            registry.register(format!("{prefix}_delete"), "Total number of delete requests served by this member", scraped.deletes.clone());
+            registry.register(format!("{prefix}_txn"), "Total number of transactions served by this member", scraped.txns.clone());
         }
-        states.process.register(registry);
+        scraped.process.register(registry);
         let id = format!("{:x}", identity.member);
-        registry.register("etcd_server_id", "The member's id", one(vec![("server_id", id)]));
+        registry.register("etcd_server_id", "The member's id", info_gauge(vec![("server_id", id)]));
         let cluster = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor).to_owned();
-        registry.register("etcd_cluster_version", "The API's version, without its last number", one(vec![("cluster_version", cluster)]));
-        registry.register("etcd_server_version", "The API's version", one(vec![("server_version", ETCD_VERSION.to_owned())]));
+        registry.register(
+            "etcd_cluster_version",
+            "The major and minor version of the etcd API",
+            info_gauge(vec![("cluster_version", cluster)]),
+        );
+        registry.register(
+            "etcd_server_version",
+            "The version of the etcd API",
+            info_gauge(vec![("server_version", ETCD_VERSION.to_owned())]),
+        );
     }
 
-    fn register_counts(&self, registry: &mut Registry) {
-        registry.register("etcd_disk_wal_fsync_duration_seconds", "Syncs of the log", self.wal_fsync_seconds.clone());
-        registry.register("etcd_disk_backend_commit_duration_seconds", "Commits of the engine", self.backend_commit_seconds.clone());
+    fn register_counters(&self, registry: &mut Registry) {
+        registry.register("etcd_disk_wal_fsync_duration_seconds", "Latency of log syncs in seconds", self.wal_fsync_seconds.clone());
+        registry.register(
+            "etcd_disk_backend_commit_duration_seconds",
+            "Latency of engine commits in seconds",
+            self.backend_commit_seconds.clone(),
+        );
         self.peers.register(registry);
-        registry.register("etcd_debugging_mvcc_watch_stream_total", "Watch streams open", self.states.watch_streams.clone());
-        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.states.watchers.clone());
-        registry.register("etcd_debugging_mvcc_slow_watcher_total", "Watchers behind", self.states.slow_watchers.clone());
-        registry.register("etcd_server_health_success", "Checks of health that passed", self.health_successes.clone());
-        registry.register("etcd_server_health_failures", "Checks of health that did not", self.health_failures.clone());
-        registry.register("etcd_debugging_mvcc_events", "Events handed to watch streams", self.states.watch_events.clone());
+        registry.register("etcd_debugging_mvcc_watch_stream_total", "Number of open watch streams", self.scraped.watch_streams.clone());
+        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.scraped.watchers.clone());
+        registry.register("etcd_debugging_mvcc_slow_watcher_total", "Number of lagging watchers", self.scraped.slow_watchers.clone());
+        registry.register("etcd_server_health_success", "Total number of successful health checks", self.health_successes.clone());
+        registry.register("etcd_server_health_failures", "Total number of failed health checks", self.health_failures.clone());
+        registry.register("etcd_debugging_mvcc_events", "Total number of events sent to watch streams", self.scraped.watch_events.clone());
     }
 
-    /// Counts a call and how it ended.
-    pub async fn count<T, F>(&self, call: Call, answer: F) -> Result<T, Status>
+    /// Records the start, status and duration of a unary call.
+    pub async fn count<T, F>(&self, call: Call, response: F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let began = self.began(call);
-        let answer = answer.await;
-        self.answered(call, began, &answer);
-        answer
+        let start = self.record_start(call);
+        let response = response.await;
+        self.record_response(call, start, &response);
+        response
     }
 
-    /// Counts the start of a unary call.
-    pub(crate) fn began(&self, call: Call) -> Instant {
+    /// Records the start of a unary call.
+    pub(crate) fn record_start(&self, call: Call) -> Instant {
         self.started[call as usize].inc();
         Instant::now()
     }
 
-    /// Counts how a unary call ended, and how long it took.
-    pub(crate) fn answered<T>(&self, call: Call, began: Instant, answer: &Result<T, Status>) {
+    /// Records the status and duration of a unary call.
+    pub(crate) fn record_response<T>(&self, call: Call, start: Instant, response: &Result<T, Status>) {
         let handling =
-            self.handling[call as usize].get_or_init(|| self.handling_of.get_or_create_owned(&started_labels(CALLS[call as usize])));
-        handling.observe(began.elapsed().as_secs_f64());
-        self.ended(call, answer.as_ref().err().map_or(Code::Ok, Status::code));
+            self.handling[call as usize].get_or_init(|| self.handling_family.get_or_create_owned(&started_labels(CALLS[call as usize])));
+        handling.observe(start.elapsed().as_secs_f64());
+        self.record_end(call, response.as_ref().err().map_or(Code::Ok, Status::code));
     }
 
-    /// Counts a call that is answered by a stream, and how it ended, when it does.
-    pub async fn count_stream<S, F>(self: &Arc<Self>, call: Call, answer: F) -> Result<Response<Ending<S>>, Status>
+    /// Records the start of a streaming call, and its status when the stream ends.
+    pub async fn count_stream<S, F>(self: &Arc<Self>, call: Call, answer: F) -> Result<Response<CountedStream<S>>, Status>
     where
         F: Future<Output = Result<Response<S>, Status>>,
     {
         self.started[call as usize].inc();
         match answer.await {
-            Ok(response) => Ok(response.map(|stream| Ending::new(stream, self.clone(), call))),
+            Ok(response) => Ok(response.map(|stream| CountedStream::new(stream, self.clone(), call))),
             Err(status) => {
-                self.ended(call, status.code());
+                self.record_end(call, status.code());
                 Err(status)
             }
         }
     }
 
-    /// Counts the end of a call.
-    pub fn ended(&self, call: Call, code: Code) {
+    /// Records the end of a call.
+    pub fn record_end(&self, call: Call, code: Code) {
         if code == Code::Ok {
             self.succeeded[call as usize].inc();
         } else {
@@ -357,37 +369,44 @@ impl Metrics {
         }
     }
 
-    /// The page: what was counted, and the states as they are. `open`: as OpenMetrics.
-    pub fn page(&self, pulse: &Pulse, identity: Identity, node: &NodeStatus, store: &StoreStatus, open: bool) -> String {
-        let states = &self.states;
-        states.has_leader.set(i64::from(node.leader != 0));
-        states.is_leader.set(i64::from(node.leader == identity.member && node.leader != 0));
-        states.is_learner.set(i64::from(node.observer));
-        raise(&states.leader_changes, pulse.leader_changes());
-        let (decided, executed) = self.epochs.lock().unwrap_or_else(PoisonError::into_inner).count(node);
-        raise(&states.committed, decided);
-        raise(&states.applied, executed);
-        states.pending.set(node.pending as i64);
-        raise(&states.failed, node.failed);
-        states.quota.set(store.quota_bytes);
-        states.storage.set(node.storage_bytes);
-        states.storage_used.set(node.storage_used_bytes);
-        states.keys.set(store.keys);
-        states.revision.set(store.revision.0);
-        states.compacted.set(store.compacted.0);
-        states.leases.set(store.leases);
-        states.watch_streams.set(self.watches.streams.get());
-        states.watchers.set(self.watches.watchers.get());
-        states.slow_watchers.set(self.watches.behind.get());
-        raise(&states.watch_events, self.watches.told.load(Ordering::Relaxed));
-        raise(&states.client_received, self.traffic.received());
-        raise(&states.client_sent, self.traffic.sent());
-        let done =
-            [(&states.ranges, Call::Range), (&states.puts, Call::Put), (&states.deletes, Call::DeleteRange), (&states.txns, Call::Txn)];
-        for (counter, call) in done {
-            raise(counter, self.succeeded[call as usize].get());
+    /// Renders all metrics, as OpenMetrics if `is_open_metrics` is set and otherwise in the Prometheus text format.
+    pub fn render(
+        &self,
+        serving_state: &ServingState,
+        identity: Identity,
+        node: &NodeStatus,
+        store: &StoreStatus,
+        is_open_metrics: bool,
+    ) -> String {
+        let scraped = &self.scraped;
+        scraped.has_leader.set(i64::from(node.leader != 0));
+        scraped.is_leader.set(i64::from(node.leader == identity.member && node.leader != 0));
+        scraped.is_learner.set(i64::from(node.observer));
+        advance_counter(&scraped.leader_changes, serving_state.leader_changes());
+        let (decided, executed) = self.epochs.lock().unwrap_or_else(PoisonError::into_inner).totals(node);
+        advance_counter(&scraped.committed, decided);
+        advance_counter(&scraped.applied, executed);
+        scraped.pending.set(node.pending as i64);
+        advance_counter(&scraped.failed, node.failed);
+        scraped.quota.set(store.quota_bytes);
+        scraped.storage.set(node.storage_bytes);
+        scraped.storage_used.set(node.storage_used_bytes);
+        scraped.keys.set(store.keys);
+        scraped.revision.set(store.revision.0);
+        scraped.compacted.set(store.compacted.0);
+        scraped.leases.set(store.leases);
+        scraped.watch_streams.set(self.watches.streams.get());
+        scraped.watchers.set(self.watches.watchers.get());
+        scraped.slow_watchers.set(self.watches.lagging.get());
+        advance_counter(&scraped.watch_events, self.watches.events_sent.load(Ordering::Relaxed));
+        advance_counter(&scraped.client_received, self.traffic.received());
+        advance_counter(&scraped.client_sent, self.traffic.sent());
+        let operations =
+            [(&scraped.ranges, Call::Range), (&scraped.puts, Call::Put), (&scraped.deletes, Call::DeleteRange), (&scraped.txns, Call::Txn)];
+        for (counter, call) in operations {
+            advance_counter(counter, self.succeeded[call as usize].get());
         }
-        states.process.look();
+        scraped.process.refresh();
         let mut page = String::with_capacity(16 << 10);
         if text::encode(&mut page, &self.registry).is_err() {
             page.clear();
@@ -399,27 +418,27 @@ impl Metrics {
         if node.strategy != self.strategy && !node.strategy.is_empty() {
             page = page.replace(&strategy_label(&self.strategy), &strategy_label(node.strategy));
         }
-        if open { page } else { plain::plain(&page) }
+        if is_open_metrics { page } else { prometheus_text::from_open_metrics(&page) }
     }
 
-    /// Measures the time that one synchronisation of the log took.
-    pub fn wal_synced(&self, took: Duration) {
-        self.wal_fsync_seconds.observe(took.as_secs_f64());
+    /// Records the duration of a log sync.
+    pub fn observe_wal_sync(&self, elapsed: Duration) {
+        self.wal_fsync_seconds.observe(elapsed.as_secs_f64());
     }
 
-    /// Measures the time that the disk took for what the storage engine committed.
-    pub fn engine_synced(&self, took: Duration) {
-        self.backend_commit_seconds.observe(took.as_secs_f64());
+    /// Records the duration of a storage engine commit.
+    pub fn observe_engine_sync(&self, elapsed: Duration) {
+        self.backend_commit_seconds.observe(elapsed.as_secs_f64());
     }
 }
 
-/// With the buckets that Prometheus' libraries have for calls.
+/// Creates a latency histogram with the default Prometheus buckets.
 fn handling_seconds() -> Histogram {
     Histogram::new([0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0])
 }
 
-/// Sets a counter to a count kept elsewhere, which never falls while the process lives.
-fn raise(counter: &Counter, to: u64) {
+/// Advances a counter to a total that is maintained elsewhere and never decreases while the process runs.
+fn advance_counter(counter: &Counter, to: u64) {
     counter.inner().fetch_max(to, Ordering::Relaxed);
 }
 
@@ -427,22 +446,25 @@ fn strategy_label(strategy: &str) -> String {
     format!("strategy=\"{strategy}\"")
 }
 
-/// A gauge that is 1 and says something by its labels.
-fn one(labels: Vec<(&'static str, String)>) -> Family<Vec<(&'static str, String)>, Gauge> {
+/// Creates a gauge with the constant value 1, whose labels carry the information.
+fn info_gauge(labels: Vec<(&'static str, String)>) -> Family<Vec<(&'static str, String)>, Gauge> {
     let family = Family::<Vec<(&'static str, String)>, Gauge>::default();
     family.get_or_create(&labels).set(1);
     family
 }
 
-fn started_labels((grpc_type, grpc_service, grpc_method): (&'static str, &'static str, &'static str)) -> Started {
-    Started { grpc_type, grpc_service, grpc_method }
+fn started_labels((grpc_type, grpc_service, grpc_method): (&'static str, &'static str, &'static str)) -> StartedLabels {
+    StartedLabels { grpc_type, grpc_service, grpc_method }
 }
 
-fn handled_labels((grpc_type, grpc_service, grpc_method): (&'static str, &'static str, &'static str), grpc_code: &'static str) -> Handled {
-    Handled { grpc_type, grpc_service, grpc_method, grpc_code }
+fn handled_labels(
+    (grpc_type, grpc_service, grpc_method): (&'static str, &'static str, &'static str),
+    grpc_code: &'static str,
+) -> HandledLabels {
+    HandledLabels { grpc_type, grpc_service, grpc_method, grpc_code }
 }
 
-/// How gRPC's own libraries name a code in metrics.
+/// The name that gRPC's own libraries use for a status code in metrics.
 fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",

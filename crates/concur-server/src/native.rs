@@ -1,45 +1,49 @@
-//! The native API: commands with sessions, reads at a level and watches, for any namespace and state machine.
+//! The native API: commands with sessions, reads at a chosen level, and watches, for any namespace and state machine.
 //!
-//! Commands and queries are bytes in the encoding of the namespace's state machine. A namespace in which this node does not vote
-//! is refused with the names of those that do.
+//! Commands and queries are bytes in the encoding of the namespace's state machine. A request for a namespace in which this node does not
+//! vote is rejected with the names of its voters.
 //!
-//! A status says what its caller must know to try again: `ResourceExhausted` and `Unavailable` that nothing was done, `DeadlineExceeded`
-//! that it may be done yet, `Aborted` that the session is not known and nothing was done, `FailedPrecondition` that another node is to be
-//! asked. Any other status means that every node would refuse the request.
+//! The status code tells the client how to retry:
 //!
-//! In a store with auth on, a request carries a token obtained through etcd's API, and a command or query runs with that user's
-//! permissions. Changes and snapshots need the role `root`; everything else needs a user. Namespaces share a node's links and
-//! disk, so while auth is on in etcd's namespace, administering any other needs that `root` too.
+//! - `ResourceExhausted`, `Unavailable`: the request had no effect.
+//! - `DeadlineExceeded`: the request may still take effect.
+//! - `Aborted`: the session is unknown, and the request had no effect.
+//! - `FailedPrecondition`: try another node.
+//! - Any other code: every node would reject the request.
 //!
-//! A read names its level, and a token where the level rests on one ([`ReadToken`]). The stamp says at which level it was served, which is a
-//! weaker one only if the request allows that, and has the token that covers the answer too.
+//! If a store has auth enabled, a request carries a token from etcd's API, and its command or query runs with that user's permissions.
+//! Membership changes and snapshots require the role `root`, and everything else requires a user. Namespaces share a node's network and
+//! disk, so while auth is enabled in etcd's namespace, administering any other namespace requires that `root` too.
 //!
-//! On the wire a level that is left out is `STRONG`. So a read that leaves its level to the namespace says so in its metadata, `concur-level:
-//! namespace`, and finds the level served under the same name in the answer's. A member that ignores this serves it strongly.
+//! A read specifies its level, and a [`ReadToken`] if the level needs one. The response's stamp has the level served, which is weaker only
+//! if the request allows degrading, and a token that also covers this response.
+//!
+//! On the wire an omitted level means `STRONG`. To use the namespace's default level, a read sets the metadata `concur-level: namespace`,
+//! and the response returns the level served in the same header. A member that ignores the header serves a strong read.
 
-mod guard;
+mod access;
+mod large_range;
 mod namespace;
-mod range;
 mod snapshot;
 pub(crate) mod watch;
 
+pub(crate) use large_range::stream_range;
 pub(crate) use namespace::Namespace;
-pub(crate) use range::stream_range;
 
-use guard::Who;
+use access::Requirement;
 
-use crate::auth::Authority;
+use crate::auth::Authenticator;
 use crate::etcd::alarm_name;
-use crate::etcd::errors::token_refused;
+use crate::etcd::errors::token_refusal_status;
 use crate::handle::store::StoreHandle;
-use crate::handle::{GroupStatus, MemberStatus, ReadOptions, Tokened};
+use crate::handle::{GroupStatus, MemberStatus, ReadOptions, TokenRequest};
 use crate::identity::Identity;
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
 use concur_peers::{Change, Outcome};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_server::Concur;
-use concur_replica::{InSession, Refused, Stamp as ReplicaStamp};
+use concur_replica::{Refused, SessionPosition, Stamp as ReplicaStamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,21 +51,21 @@ use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The metadata by which a read leaves its level to the namespace.
-const LEVEL: &str = "concur-level";
+/// The header with which a read selects the namespace's default level.
+const LEVEL_HEADER: &str = "concur-level";
 
-/// How long a node tries to catch up before it sends a snapshot of the state that it has.
+/// How long a node tries to catch up before it sends a snapshot of its current state.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 /// The native API of one node.
 #[derive(Clone)]
-pub struct Native {
+pub struct NativeFrontend {
     shared: Arc<Shared>,
 }
 
-/// What is served, and who serves it.
-pub(crate) struct Served {
-    /// The ids at the start.
+/// The node's identity, limits and namespaces, as the native API needs them.
+pub(crate) struct NativeContext {
+    /// The ids at startup.
     pub(crate) identity: Identity,
     /// The namespace that etcd's API serves, if it is on this node.
     pub(crate) etcd_namespace: Option<String>,
@@ -71,41 +75,41 @@ pub(crate) struct Served {
     pub(crate) request_time_max: Duration,
     pub(crate) request_bytes_max: usize,
     pub(crate) namespaces: BTreeMap<String, Arc<dyn Namespace>>,
-    /// By namespace, the level of reads that name none; `strong` where it is missing.
-    pub(crate) reads: BTreeMap<String, Freshness>,
-    /// The namespaces that any member may hold.
+    /// The default read level, by namespace. `strong` if absent.
+    pub(crate) default_read_levels: BTreeMap<String, Freshness>,
+    /// The namespaces that any member may host.
     pub(crate) unrestricted: BTreeSet<String>,
-    /// Where watches of a namespace are asked for, if it has any.
+    /// The namespaces that are key-value stores, which support watches.
     pub(crate) stores: BTreeMap<String, StoreHandle>,
-    /// Who votes in the namespaces that are not here.
-    pub(crate) elsewhere: BTreeMap<String, String>,
+    /// The voters of each namespace that this node does not host.
+    pub(crate) remote_namespaces: BTreeMap<String, String>,
 }
 
 struct Shared {
-    served: Served,
+    context: NativeContext,
     /// Authenticates callers.
-    authority: Arc<Authority>,
-    /// A snapshot is a copy of the state: there is one at a time.
-    snapshots: Arc<Semaphore>,
+    authenticator: Arc<Authenticator>,
+    /// Allows one snapshot at a time, because each is a copy of the state.
+    snapshot_permits: Arc<Semaphore>,
 }
 
 impl std::ops::Deref for Shared {
-    type Target = Served;
+    type Target = NativeContext;
 
-    fn deref(&self) -> &Served {
-        &self.served
+    fn deref(&self) -> &NativeContext {
+        &self.context
     }
 }
 
-impl std::fmt::Debug for Native {
+impl std::fmt::Debug for NativeFrontend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Native({})", self.shared.name)
     }
 }
 
-impl Native {
-    pub(crate) fn new(served: Served, authority: Arc<Authority>) -> Self {
-        Self { shared: Arc::new(Shared { served, authority, snapshots: Arc::new(Semaphore::new(1)) }) }
+impl NativeFrontend {
+    pub(crate) fn new(context: NativeContext, authenticator: Arc<Authenticator>) -> Self {
+        Self { shared: Arc::new(Shared { context, authenticator, snapshot_permits: Arc::new(Semaphore::new(1)) }) }
     }
 
     #[allow(clippy::result_large_err)]
@@ -113,8 +117,8 @@ impl Native {
         let name = if name.is_empty() { "default" } else { name };
         match self.shared.namespaces.get_key_value(name) {
             Some((name, namespace)) => Ok((name, namespace)),
-            None => Err(match self.shared.elsewhere.get(name) {
-                Some(voters) => Status::failed_precondition(format!("namespace `{name}` is not on this node; ask one of {voters}")),
+            None => Err(match self.shared.remote_namespaces.get(name) {
+                Some(voters) => Status::failed_precondition(format!("namespace `{name}` is not on this node; use one of {voters}")),
                 None => Status::not_found(format!("there is no namespace `{name}`")),
             }),
         }
@@ -122,12 +126,12 @@ impl Native {
 
     fn identity(&self) -> Identity {
         let store = self.shared.etcd_namespace.as_ref().and_then(|name| self.shared.stores.get(name));
-        store.and_then(|store| store.pulse().identity()).unwrap_or(self.shared.identity)
+        store.and_then(|store| store.serving_state().identity()).unwrap_or(self.shared.identity)
     }
 
     fn timeout(&self, deadline_ms: u32) -> Duration {
-        let own = Duration::from_millis(u64::from(deadline_ms));
-        if own.is_zero() { self.shared.request_time_max } else { own.min(self.shared.request_time_max) }
+        let requested = Duration::from_millis(u64::from(deadline_ms));
+        if requested.is_zero() { self.shared.request_time_max } else { requested.min(self.shared.request_time_max) }
     }
 
     fn stamp(&self, namespace: &str, stamp: ReplicaStamp, level: Freshness, token: &ReadToken) -> Option<pb::Stamp> {
@@ -152,98 +156,101 @@ impl Native {
     }
 }
 
-impl Native {
-    /// The stamp of an answer that every member gives.
-    fn strong(&self, namespace: &str, stamp: ReplicaStamp) -> Option<pb::Stamp> {
+impl NativeFrontend {
+    /// The stamp of a strongly consistent response.
+    fn strong_stamp(&self, namespace: &str, stamp: ReplicaStamp) -> Option<pb::Stamp> {
         self.stamp(namespace, stamp, Freshness::Strong, &ReadToken::default())
     }
 }
 
 #[tonic::async_trait]
-impl Concur for Native {
+impl Concur for NativeFrontend {
     type WatchStream = ReceiverStream<Result<pb::WatchReply, Status>>;
     type SnapshotStream = ReceiverStream<Result<pb::SnapshotPart, Status>>;
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
-        let shown = guard::shown(&request);
+        let credentials = access::credentials_of(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
-        self.permit_administration(name, &shown).await?;
-        let change = Change::from_bytes(&request.change).map_err(|_| Status::invalid_argument("this change cannot be read"))?;
-        let reply = namespace.change(change, self.timeout(request.deadline_ms)).await.map_err(refused)?;
+        self.authorize_admin(name, &credentials).await?;
+        let change = Change::from_bytes(&request.change).map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
+        let reply = namespace.change(change, self.timeout(request.deadline_ms)).await.map_err(refusal_status)?;
         let outcome = match Outcome::from_bytes(&reply.body) {
             Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
             _ => reply.body,
         };
-        Ok(Response::new(pb::ChangeReply { outcome, stamp: self.strong(name, reply.stamp) }))
+        Ok(Response::new(pb::ChangeReply { outcome, stamp: self.strong_stamp(name, reply.stamp) }))
     }
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let shown = guard::shown(&request);
+        let credentials = access::credentials_of(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
-        // A namespace with users of its own decides who reads all of it.
-        match self.is_protected(name) {
-            true => self.permit(name, &shown, Who::Root).await?,
-            false => self.permit_administration(name, &shown).await?,
+        // A namespace with its own auth controls who may snapshot it.
+        match self.is_auth_enabled(name) {
+            true => self.authorize(name, &credentials, Requirement::Root).await?,
+            false => self.authorize_admin(name, &credentials).await?,
         }
-        let status = namespace.status().await.map_err(refused)?;
-        let taken =
-            || Status::resource_exhausted("this node sends another snapshot just now: try again when it is through, or ask another member");
-        let permit = self.shared.snapshots.clone().try_acquire_owned().map_err(|_| taken())?;
-        let kept = namespace.kept(CATCH_UP_MAX).await.map_err(refused)?;
-        let from = snapshot::From { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
-        Ok(Response::new(snapshot::stream(from, kept, permit)))
+        let status = namespace.status().await.map_err(refusal_status)?;
+        let busy =
+            || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
+        let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy())?;
+        let source = namespace.snapshot_source(CATCH_UP_MAX).await.map_err(refusal_status)?;
+        let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
+        Ok(Response::new(snapshot::stream(origin, source, permit)))
     }
 
     async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {
-        let shown = guard::shown(&request);
+        let credentials = access::credentials_of(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
-        self.permit(name, &shown, Who::User).await?;
+        self.authorize(name, &credentials, Requirement::User).await?;
         if request.session == 0 {
-            return Err(Status::invalid_argument("a session has a number that is not 0"));
+            return Err(Status::invalid_argument("the session id must not be 0"));
         }
         let timeout = self.timeout(request.deadline_ms);
-        let reply = namespace.open_session(SessionId(request.session), timeout).await.map_err(refused)?;
-        Ok(Response::new(pb::OpenSessionReply { stamp: self.strong(name, reply.stamp) }))
+        let reply = namespace.open_session(SessionId(request.session), timeout).await.map_err(refusal_status)?;
+        Ok(Response::new(pb::OpenSessionReply { stamp: self.strong_stamp(name, reply.stamp) }))
     }
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
-        let shown = guard::shown(&request);
+        let credentials = access::credentials_of(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
         if request.command.len() > self.shared.request_bytes_max {
-            return Err(Status::invalid_argument(format!("a command has at most {} bytes", self.shared.request_bytes_max)));
+            return Err(Status::invalid_argument(format!(
+                "the command is too large: the limit is {} bytes",
+                self.shared.request_bytes_max
+            )));
         }
         let (number, received_below) = (request.number, request.received_below);
-        if number > InSession::NUMBER_MAX {
-            return Err(Status::invalid_argument(format!("a command's number in its session is at most {}", InSession::NUMBER_MAX)));
+        if number > SessionPosition::NUMBER_MAX {
+            return Err(Status::invalid_argument(format!("a command's sequence number must be at most {}", SessionPosition::NUMBER_MAX)));
         }
         if received_below > number {
-            return Err(Status::invalid_argument("the reply to this command was received already"));
+            return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
         }
         let session = SessionId(request.session);
-        let place = (request.session != 0).then_some(InSession { session, number, received_below });
-        let command = self.command(name, &shown, request.command).await?;
-        let what = Tokened::Write { session: place, body: command };
-        let answer = namespace.with_token(token(&request.token)?, what, self.timeout(request.deadline_ms)).await;
-        let is_full = self.shared.stores.get(name).is_some_and(|store| store.pulse().is_full());
-        let (reply, token) = answer.map_err(|why| {
-            token_refused(why, |why| match why {
+        let in_session = (request.session != 0).then_some(SessionPosition { session, number, received_below });
+        let command = self.authenticated_command(name, &credentials, request.command).await?;
+        let operation = TokenRequest::Write { session: in_session, body: command };
+        let answer = namespace.with_token(parse_token(&request.token)?, operation, self.timeout(request.deadline_ms)).await;
+        let is_full = self.shared.stores.get(name).is_some_and(|store| store.serving_state().is_full());
+        let (reply, token) = answer.map_err(|reason| {
+            token_refusal_status(reason, |reason| match reason {
                 Refused::Busy if is_full => {
-                    Status::resource_exhausted("this member's disk is full or too slow: it refuses writes that need space")
+                    Status::resource_exhausted("this member's disk is full or too slow: it rejects writes that need space")
                 }
-                why => refused(why),
+                reason => refusal_status(reason),
             })
         })?;
         Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp: self.stamp(name, reply.stamp, Freshness::Strong, &token) }))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
-        let is_unnamed =
-            request.get_ref().level == pb::Level::Strong as i32 && request.metadata().get(LEVEL).is_some_and(|level| level == "namespace");
-        let shown = guard::shown(&request);
+        let uses_default_level = request.get_ref().level == pb::Level::Strong as i32
+            && request.metadata().get(LEVEL_HEADER).is_some_and(|level| level == "namespace");
+        let credentials = access::credentials_of(&request);
         let request = request.into_inner();
         let (name, namespace) = self.namespace(&request.namespace)?;
         let level = match pb::Level::try_from(request.level) {
@@ -253,47 +260,47 @@ impl Concur for Native {
             Ok(pb::Level::Monotonic) => Freshness::Monotonic,
             Ok(pb::Level::ReadYourWrites) => Freshness::ReadYourWrites,
             Ok(pb::Level::Eventual) => Freshness::Eventual,
-            Err(_) => return Err(Status::invalid_argument("an unknown level")),
+            Err(_) => return Err(Status::invalid_argument("unknown read level")),
         };
-        let (body, seen) = (self.query(name, &shown, request.query).await?, token(&request.token)?);
+        let (body, client_token) = (self.authenticated_query(name, &credentials, request.query).await?, parse_token(&request.token)?);
         let timeout = self.timeout(request.deadline_ms);
-        let options = ReadOptions { level: (!is_unnamed).then_some(level), degrade: request.degrade };
-        let default = self.shared.reads.get(name).copied().unwrap_or_default();
-        let (served, answer) = namespace.read(seen, options, default, body.clone(), timeout).await;
-        let (reply, token) = answer.map_err(|why| token_refused(why, refused))?;
+        let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
+        let default = self.shared.default_read_levels.get(name).copied().unwrap_or_default();
+        let (served, answer) = namespace.read(client_token, options, default, body.clone(), timeout).await;
+        let (reply, token) = answer.map_err(|reason| token_refusal_status(reason, refusal_status))?;
         let mut response = Response::new(pb::ReadReply::default());
-        match range::oversized_range(self.shared.stores.get(name), &body, &reply.body, timeout).await? {
+        match large_range::reread_oversized_range(self.shared.stores.get(name), &body, &reply.body, timeout).await? {
             None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served, &token) },
             Some(range) => {
-                let covered = namespace.with_token(token, Tokened::Covered { wrote: false }, timeout).await;
-                let (reply, token) = covered.map_err(|why| token_refused(why, refused))?;
+                let covered = namespace.with_token(token, TokenRequest::Refresh { is_write: false }, timeout).await;
+                let (reply, token) = covered.map_err(|reason| token_refusal_status(reason, refusal_status))?;
                 let reply = pb::ReadReply { answer: Bytes::new(), stamp: self.stamp(name, reply.stamp, served, &token) };
-                response.extensions_mut().insert(range::StreamedRange { range, reply });
+                response.extensions_mut().insert(large_range::StreamedRange { range, reply });
             }
         }
-        if is_unnamed && let Ok(text) = served.to_string().replace('µ', "u").parse() {
-            response.metadata_mut().insert(LEVEL, text);
+        if uses_default_level && let Ok(text) = served.to_string().replace('µ', "u").parse() {
+            response.metadata_mut().insert(LEVEL_HEADER, text);
         }
         Ok(response)
     }
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        let shown = guard::shown(&request);
-        Ok(Response::new(watch::serve(self.clone(), shown, request.into_inner())))
+        let credentials = access::credentials_of(&request);
+        Ok(Response::new(watch::serve(self.clone(), credentials, request.into_inner())))
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
-        let shown = guard::shown(&request);
-        let protector = self.shared.etcd_namespace.as_ref().filter(|name| self.is_protected(name));
-        for name in self.shared.namespaces.keys().filter(|name| protector.is_none_or(|protector| protector == *name)) {
-            self.permit(name, &shown, Who::User).await?;
+        let credentials = access::credentials_of(&request);
+        let auth_namespace = self.shared.etcd_namespace.as_ref().filter(|name| self.is_auth_enabled(name));
+        for name in self.shared.namespaces.keys().filter(|name| auth_namespace.is_none_or(|auth_namespace| auth_namespace == *name)) {
+            self.authorize(name, &credentials, Requirement::User).await?;
         }
         let mut groups = Vec::new();
         for namespace in self.shared.namespaces.values() {
-            groups.push(namespace.status().await.map_err(refused)?);
+            groups.push(namespace.status().await.map_err(refusal_status)?);
         }
         unify_member_ids(&mut groups, self.shared.etcd_namespace.as_deref());
-        let groups = groups.into_iter().map(|group| wire_group(group, &self.shared.unrestricted)).collect();
+        let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted)).collect();
         Ok(Response::new(pb::StatusReply {
             cluster: self.identity().cluster,
             node: self.identity().member,
@@ -304,7 +311,8 @@ impl Concur for Native {
     }
 }
 
-/// A node that was added to several namespaces has an id in each. Shows the one from etcd's namespace, or else from the first that has it.
+/// A node that was added to several namespaces has an id in each. Reports the id from etcd's namespace, or else from the first namespace
+/// that has the node.
 fn unify_member_ids(groups: &mut [GroupStatus], etcd_namespace: Option<&str>) {
     let mut by_name = BTreeMap::new();
     for group in groups.iter().filter(|group| Some(group.namespace.as_str()) == etcd_namespace).chain(groups.iter()) {
@@ -321,8 +329,8 @@ fn unify_member_ids(groups: &mut [GroupStatus], etcd_namespace: Option<&str>) {
     }
 }
 
-fn wire_group(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::GroupStatus {
-    // Clients name members as they are shown.
+fn group_to_proto(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::GroupStatus {
+    // Clients refer to members by their displayed names.
     let mut configuration = group.configuration.for_clients();
     for member in &mut configuration.members {
         if let Some(status) = group.members.iter().find(|status| status.member.id == member.id) {
@@ -350,16 +358,16 @@ fn wire_group(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::GroupS
         lead_waits: group.lead_waits.unwrap_or_default(),
         passage_us: group.passage.map_or(0, |passage| u64::try_from(passage.as_micros()).unwrap_or(u64::MAX)),
         follows: group.follows,
-        members: group.members.into_iter().map(wire_member).collect(),
+        members: group.members.into_iter().map(member_to_proto).collect(),
     }
 }
 
-fn wire_member(status: MemberStatus) -> pb::MemberStatus {
+fn member_to_proto(status: MemberStatus) -> pb::MemberStatus {
     let name = status.name().to_owned();
     let member = status.member;
     pb::MemberStatus {
         node: status.node,
-        role: member.role.word().into(),
+        role: member.role.name().into(),
         name,
         peer: member.peer,
         client: member.client,
@@ -371,23 +379,23 @@ fn wire_member(status: MemberStatus) -> pb::MemberStatus {
     }
 }
 
-/// The token of a request; empty if it has none.
+/// Parses a request's read token. Empty bytes give an empty token.
 #[allow(clippy::result_large_err)]
-fn token(bytes: &Bytes) -> Result<ReadToken, Status> {
+fn parse_token(bytes: &Bytes) -> Result<ReadToken, Status> {
     if bytes.is_empty() {
         return Ok(ReadToken::default());
     }
-    ReadToken::from_bytes(bytes).map_err(|_| Status::invalid_argument("the token is damaged: it has to come back as it was given"))
+    ReadToken::from_bytes(bytes).map_err(|_| Status::invalid_argument("the token is damaged: send it back unmodified"))
 }
 
-/// What a client reads when the replica refuses.
-fn refused(refused: Refused) -> Status {
-    let why = refused.to_string();
+/// The status for a request that the replica rejected.
+fn refusal_status(refused: Refused) -> Status {
+    let reason = refused.to_string();
     match refused {
-        Refused::Busy => Status::resource_exhausted(why),
-        Refused::Expired | Refused::Stopping => Status::unavailable(why),
-        Refused::Unknown => Status::deadline_exceeded(why),
-        Refused::NoSession => Status::aborted(why),
-        Refused::NeedsQuery | Refused::TooLarge => Status::invalid_argument(why),
+        Refused::Busy => Status::resource_exhausted(reason),
+        Refused::Expired | Refused::Stopping => Status::unavailable(reason),
+        Refused::Unknown => Status::deadline_exceeded(reason),
+        Refused::NoSession => Status::aborted(reason),
+        Refused::NeedsQuery | Refused::TooLarge => Status::invalid_argument(reason),
     }
 }

@@ -1,27 +1,27 @@
-//! Operations on files while no node runs on them: inspecting a snapshot, restoring data directories from snapshots, and making a node that
-//! lost its quorum for good the only member of its groups.
+//! Offline operations on files that no node is using: inspecting a snapshot, restoring data directories from snapshots, and making a node
+//! that has permanently lost its quorum the only member of its groups.
 //!
-//! A snapshot is in Concur's format or in etcd's; its first bytes say which. Restoring either, and going on alone, put a state at the start
-//! of an epoch far above the one in which it was made, so messages of members that were left behind belong to an earlier epoch.
+//! A snapshot is in Concur's format or in etcd's, which is detected from its first bytes. Both a restore and a forced recovery start an
+//! epoch far above the one in which the state was saved, so messages from members of the old cluster belong to an earlier epoch.
 //!
-//! Not here: consensus. The operator is responsible for what is lost.
+//! These operations bypass consensus. The operator is responsible for any data loss.
 
-mod alone;
 mod etcd;
+mod force_new_cluster;
 mod import;
 mod snapshot;
 mod staging;
 
-pub use crate::etcd::file::{
+pub use crate::etcd::storage_format::{
     DirectoryError as EtcdDirectoryError, FileError, FileOptions, LogError as EtcdLogError, Summary as EtcdSummary,
 };
-pub use crate::node::{EtcdDirectory, refuse_etcd};
-pub use alone::{Forced, force_new_cluster, go_on_alone};
+pub use crate::node::{EtcdDirectory, reject_etcd_directory};
+pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_as_sole_member};
 pub use import::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
-pub use snapshot::{Held, Restored, Summary, examine, look, restore};
+pub use snapshot::{RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore};
 
 use crate::node::files::stored_namespaces;
-use crate::node::join::{Joined, added_namespaces};
+use crate::node::join::{JoinRecord, added_namespaces};
 use crate::node::{NodeError, group_id};
 use concur_core::GroupId;
 use concur_store::dir::{DataDir, DirError};
@@ -29,11 +29,11 @@ use concur_store::engine::EngineError;
 use concur_store::snapshot::SnapshotError;
 use std::path::{Path, PathBuf};
 
-/// By how much a forced epoch lies above the one before.
-const FORCED_EPOCHS: u64 = 1000;
+/// The distance between a forced epoch and the previous one.
+const FORCED_EPOCH_GAP: u64 = 1000;
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Why an offline operation failed. Each says what to do.
+/// Why an offline operation failed. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     /// The node's files cannot be used.
@@ -44,15 +44,15 @@ pub enum OfflineError {
     Snapshot {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: SnapshotError,
     },
-    /// The file that etcd made cannot be used.
+    /// The etcd snapshot cannot be used.
     #[error("{}: {error}", path.display())]
     Etcd {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: FileError,
     },
     /// The revision cannot be raised.
@@ -63,17 +63,17 @@ pub enum OfflineError {
     },
     /// The directory to create exists and is not empty.
     #[error(
-        "{} is there already and is not empty. A node that votes with data of two histories would break its promises: name a directory that \
-         does not exist, or move this one away",
+        "{} already exists and is not empty. A node that votes with data from two histories would break its promises: choose a directory that \
+        does not exist, or move this one away",
         path.display()
     )]
     Used {
         /// The directory.
         path: PathBuf,
     },
-    /// A snapshot of a namespace that the system does not have.
+    /// A snapshot belongs to a namespace that the system does not have.
     #[error(
-        "{} is of the namespace with number {group:016x}, and the system has {namespaces}. Describe that namespace too, or leave the file out",
+        "{} belongs to the namespace with id {group:016x}, but the system has only {namespaces}. Add that namespace, or omit the file",
         path.display()
     )]
     NoNamespace {
@@ -84,8 +84,8 @@ pub enum OfflineError {
         /// The system's namespaces.
         namespaces: String,
     },
-    /// Two snapshots of one namespace.
-    #[error("{} and {} are of one namespace; name the one that is to count", first.display(), second.display())]
+    /// Two snapshots belong to the same namespace.
+    #[error("{} and {} belong to the same namespace; pass only one of them", first.display(), second.display())]
     Twice {
         /// The first file.
         first: PathBuf,
@@ -94,8 +94,8 @@ pub enum OfflineError {
     },
     /// The snapshot's ordering differs from the namespace's.
     #[error(
-        "{}: the store was ordered {found} and `{namespace}` is described as ordered {wanted}, whose revisions mean other things. Describe it \
-         with `order = \"{found}\"` and a strategy that has it",
+        "{}: the store was ordered {found}, but `{namespace}` is configured as {wanted}, in which revisions have a different meaning. Configure it \
+        with `order = \"{found}\"` and a strategy that supports that order",
         path.display()
     )]
     OtherOrder {
@@ -103,13 +103,13 @@ pub enum OfflineError {
         path: PathBuf,
         /// The namespace.
         namespace: String,
-        /// How it was ordered.
+        /// The snapshot's ordering.
         found: &'static str,
-        /// How it is to be.
+        /// The namespace's configured ordering.
         wanted: &'static str,
     },
-    /// A directory that holds no state to go on from.
-    #[error("{} holds no applied state: there is nothing to go on from", path.display())]
+    /// The directory has no state to recover.
+    #[error("{} holds no applied state: there is nothing to recover", path.display())]
     Nothing {
         /// The directory.
         path: PathBuf,
@@ -128,26 +128,30 @@ impl From<EngineError> for OfflineError {
     }
 }
 
-/// The name of the member whose data directory this is, if it is one.
+/// Returns the name of the member that owns a data directory, or `None` if the path is not a data directory.
+///
+/// # Errors
+///
+/// Fails if the directory's identity cannot be read.
 pub fn member_name(data_dir: &Path) -> Result<Option<String>, OfflineError> {
-    Ok(DataDir::identity_of(data_dir)?.map(|identity| identity.name))
+    Ok(DataDir::peek_identity(data_dir)?.map(|identity| identity.name))
 }
 
-/// The name of a group's namespace, as a data directory records it; the group's id if it does not.
+/// Returns the name of a group's namespace as recorded in a data directory, or else the group's id.
 pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
-    let joined = Joined::read(data_dir).ok().flatten().into_iter().flat_map(|joined| joined.groups);
+    let joined = JoinRecord::read(data_dir).ok().flatten().into_iter().flat_map(|joined| joined.groups);
     let joined = joined.chain(added_namespaces::read(data_dir).unwrap_or_default()).map(|joined| joined.namespace);
     let mut names = stored_namespaces(data_dir).into_iter().map(|(name, _)| name).chain(joined).chain(["default".to_owned()]);
     names.find(|name| group_id(name) == group).unwrap_or_else(|| format!("{:x}", group.0))
 }
 
-/// The revision that is `by` above another, if it leaves room to go on.
-fn raised(revision: i64, by: u64) -> Option<i64> {
-    revision.checked_add(i64::try_from(by).ok()?).filter(|&raised| raised < i64::MAX / 2)
+/// Returns `revision + bump`, or `None` if that leaves too little headroom for later revisions.
+fn bumped_revision(revision: i64, bump: u64) -> Option<i64> {
+    revision.checked_add(i64::try_from(bump).ok()?).filter(|&bumped| bumped < i64::MAX / 2)
 }
 
-/// How a store orders, in the words of the configuration.
-fn order_word(order: concur_kv::Ordering) -> &'static str {
+/// The name of an ordering in the configuration file.
+fn ordering_name(order: concur_kv::Ordering) -> &'static str {
     match order {
         concur_kv::Ordering::Total => "total",
         concur_kv::Ordering::PerKey => "per-key",

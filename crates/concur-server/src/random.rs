@@ -1,8 +1,8 @@
-//! Numbers that nobody can foresee.
+//! Unpredictable random numbers.
 
 use std::time::SystemTime;
 
-/// A number nobody can foresee.
+/// Returns an unpredictable number.
 pub(crate) fn random() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     let mut hasher = std::hash::RandomState::new().build_hasher();
@@ -10,7 +10,7 @@ pub(crate) fn random() -> u64 {
     hasher.finish()
 }
 
-/// What tells one run of a node from every other. It is part of every batch's name, and encodes shorter without its first bit.
-pub(crate) fn random_run() -> u64 {
+/// Returns a random id for one run of a node. It is part of every batch id, so its top bit is cleared to shorten the encoding.
+pub(crate) fn random_run_id() -> u64 {
     (random() >> 1).max(1)
 }

@@ -1,47 +1,48 @@
-//! One listener that speaks HTTP/1 and gRPC over HTTP/2 on the same port.
+//! A listener that serves HTTP/1 and gRPC (HTTP/2) on the same port.
 //!
-//! One task accepts connections, and one task serves each. The first bytes of a connection say which HTTP it is. With [`serve`], hyper speaks
-//! both on the caller's runtime and gives requests to a [`tower_service::Service`], which is what the generated gRPC services are. A listener for
-//! clients leaves only HTTP/1 to hyper: it speaks HTTP/2 on the `h2` crate (`http2`), and may spread its connections over `threads`.
+//! One task accepts connections, and each connection has its own task. The first bytes of a connection determine the HTTP version. With
+//! [`serve`], hyper handles both versions on the caller's runtime and passes requests to a [`tower_service::Service`], such as a generated
+//! gRPC service. A client listener uses hyper only for HTTP/1. It serves HTTP/2 directly on the `h2` crate (`http2`), and may spread its
+//! connections over `threads`.
 //!
-//! Everything a stranger can make the server hold is bounded by [`ServeLimits`]: connections, streams a connection, windows,
-//! frames, headers. A connection beyond the limit is told so in its own protocol, for a moment, and closed; beyond
-//! [`REFUSED_CONNECTIONS_MAX`] such it is closed without a word.
+//! [`ServeLimits`] bounds every resource that an unauthenticated client can consume: connections, streams per connection, windows, frames
+//! and headers. A connection above the limit receives an error in its own protocol and is closed shortly after. Beyond
+//! [`REJECTED_CONNECTIONS_MAX`] such connections, new ones are closed immediately.
 //!
-//! When the stop signal comes, the listener closes, each connection is sent GOAWAY (or `Connection: close`) and may finish
-//! what it began, until the deadline; then the rest is cut.
+//! On the stop signal the listener closes, and each connection receives GOAWAY (or `Connection: close`). In-flight requests may finish
+//! until the drain deadline, when the remaining connections are aborted.
 //!
-//! A listener with TLS does the handshake in the connection's own task, with a timeout; the name in a caller's certificate is in the
-//! extensions of its requests ([`concur_tls::ClientName`]).
+//! The TLS handshake runs in the connection's task, with a timeout. The name in a client's certificate is added to the extensions of its
+//! requests ([`concur_tls::ClientName`]).
 //!
-//! A client that pings more often than [`ServeLimits::ping_apart_min`] is cut (`pings`). One with an invalid authority is served all the
-//! same (`authority`).
+//! A client that pings more often than [`ServeLimits::ping_apart_min`] allows is disconnected (`ping_limit`). A request with an invalid
+//! `:authority` is still served (`authority_repair`).
 //!
-//! Requests' deadlines are not here: those belong to the services.
+//! Request deadlines are enforced by the services.
 
-mod authority;
-mod counted;
-mod divert;
-mod exchange;
+mod authority_repair;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
-mod gather;
-mod heads;
+mod header_timeout;
 mod http2;
-mod intake;
+mod http2_stream;
+mod interceptor;
 mod limits;
 mod listener;
-mod pings;
+mod metered_stream;
+mod ping_limit;
+mod request_budget;
 mod threads;
+mod write_coalescer;
 
-pub use counted::Traffic;
-pub(crate) use divert::Divert;
-pub(crate) use exchange::{Received, Responder};
-pub(crate) use http2::{Calling, Direct};
-pub use intake::{Intake, Taken};
+pub(crate) use http2::{CallFuture, Http2Service};
+pub(crate) use http2_stream::{RequestBody, Responder};
+pub(crate) use interceptor::ConnectionInterceptor;
 pub use limits::ServeLimits;
 pub use listener::{Listener, SocketFile};
+pub use metered_stream::TrafficCounters;
+pub use request_budget::{BudgetedBody, RequestMemoryBudget};
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -67,64 +68,72 @@ use tokio::task::JoinSet;
 use tonic::body::Body;
 use tower_service::Service;
 
-use crate::seldom::seldom;
-use authority::Readable;
-use counted::Counted;
-use heads::Heads;
-use pings::Pings;
-use threads::Threads;
+use crate::wake_gate::gated;
+use authority_repair::AuthorityRepairStream;
+use header_timeout::HeaderTimeout;
+use metered_stream::MeteredStream;
+use ping_limit::PingLimiter;
+use threads::ClientThreads;
 
-/// The future of an answer; what the generated services return.
-pub type Answering = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+/// A boxed response future, as the generated services return it.
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-/// Connections beyond [`ServeLimits::connections_max`] that are told so rather than cut.
-pub const REFUSED_CONNECTIONS_MAX: usize = 64;
+/// The number of connections above [`ServeLimits::connections_max`] that receive an error instead of being closed immediately.
+pub const REJECTED_CONNECTIONS_MAX: usize = 64;
 
-/// How long a refused connection may take to read why.
-const REFUSAL_TIME: Duration = Duration::from_secs(1);
+/// How long a rejected connection has to read the error.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long to wait before accepting again when the process is out of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The delay before accepting again when the process is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A listening socket and its settings.
 #[derive(Debug)]
 pub struct Socket {
-    /// Where connections come from.
+    /// The source of connections.
     pub listener: Listener,
-    /// How they are encrypted, if they are.
+    /// The TLS configuration, if the socket uses TLS.
     pub tls: Option<Arc<ServerTls>>,
-    /// Their byte counters.
-    pub traffic: Arc<Traffic>,
+    /// The byte counters that its connections share.
+    pub traffic: Arc<TrafficCounters>,
 }
 
-/// Who serves a listener's connections, and where. The default is hyper, on the listener's thread.
+/// Selects the service and the thread for a listener's connections. The default is hyper, on the listener's thread.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Dispatch {
-    /// Sees each connection within the limit first.
-    pub(crate) divert: Divert,
-    /// Takes the requests of HTTP/2.
-    direct: Option<Arc<dyn Direct>>,
-    threads: Arc<Threads>,
+    /// Gets the first chance to serve each connection within the limit.
+    pub(crate) interceptor: ConnectionInterceptor,
+    /// Serves HTTP/2 requests instead of hyper.
+    http2_service: Option<Arc<dyn Http2Service>>,
+    threads: Arc<ClientThreads>,
 }
 
 impl Dispatch {
-    /// Starts the threads, which end with the last listener that shares them.
-    pub(crate) fn for_clients(service: impl Direct + 'static, threads: usize) -> io::Result<Self> {
-        Ok(Self { divert: Divert::default(), direct: Some(Arc::new(service)), threads: Arc::new(Threads::start(threads)?) })
+    /// Starts the client threads. They exit when the last listener that shares them is dropped.
+    pub(crate) fn for_clients(service: impl Http2Service + 'static, threads: usize) -> io::Result<Self> {
+        Ok(Self {
+            interceptor: ConnectionInterceptor::default(),
+            http2_service: Some(Arc::new(service)),
+            threads: Arc::new(ClientThreads::start(threads)?),
+        })
     }
 }
 
-/// Serves connections until `stop` holds true, then drains. Returns how many connections were cut at the deadline.
+/// Serves connections until `stop` becomes true, then drains. Returns the number of connections aborted at the drain deadline.
 ///
-/// Must be called on a tokio runtime with time and I/O enabled. `Err` only if the listener itself fails for good.
+/// Must be called on a Tokio runtime with time and I/O enabled.
+///
+/// # Errors
+///
+/// Fails only if the listener itself fails permanently.
 pub async fn serve<S>(socket: Socket, service: S, limits: ServeLimits, stop: watch::Receiver<bool>) -> io::Result<usize>
 where
-    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = Answering> + Clone + Send + 'static,
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
 {
     serve_with(socket, Dispatch::default(), service, limits, stop).await
 }
 
-/// The same, as `dispatch` says.
+/// Like [`serve`], with an explicit [`Dispatch`].
 pub(crate) async fn serve_with<S>(
     socket: Socket,
     dispatch: Dispatch,
@@ -133,7 +142,7 @@ pub(crate) async fn serve_with<S>(
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<usize>
 where
-    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = Answering> + Clone + Send + 'static,
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
 {
     let Socket { listener, tls, traffic } = socket;
     let builder = Arc::new(builder(&limits));
@@ -144,51 +153,52 @@ where
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = tasks.join_next() => continue,
-            () = stopped(&mut stop) => break,
+            () = wait_for_stop(&mut stop) => break,
         };
-        let (stream, from) = match accepted {
+        let (stream, remote_address) = match accepted {
             Ok(accepted) => accepted,
-            Err(error) if accept_failed_for_good(&error) => return Err(error),
+            Err(error) if is_fatal_accept_error(&error) => return Err(error),
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
-        let place = Place::take(&open);
-        let number = place.number;
+        let slot = ConnectionSlot::acquire(&open);
+        let number = slot.index;
         let traffic = traffic.clone();
         let connection = Connection {
             traffic,
             limits: limits.clone(),
-            from,
+            remote_address,
             tls: tls.clone(),
-            divert: Divert::default(),
-            direct: None,
+            interceptor: ConnectionInterceptor::default(),
+            http2_service: None,
             builder: builder.clone(),
             stop: stop.clone(),
-            _place: place,
+            _slot: slot,
         };
         if number < limits.connections_max {
-            let connection = Connection { divert: dispatch.divert.clone(), direct: dispatch.direct.clone(), ..connection };
+            let connection =
+                Connection { interceptor: dispatch.interceptor.clone(), http2_service: dispatch.http2_service.clone(), ..connection };
             let service = service.clone();
-            match dispatch.threads.next() {
+            match dispatch.threads.next_runtime() {
                 None => tasks.spawn(connection.run(stream, service)),
                 Some(runtime) => {
-                    // A socket wakes the runtime with which it is registered.
+                    // Re-register the socket, because it only wakes the runtime that it is registered with.
                     let stream = stream.into_std();
-                    let moved = async move {
+                    let task = async move {
                         match stream.and_then(TcpStream::from_std) {
                             Ok(stream) => connection.run(stream, service).await,
-                            Err(error) => tracing::warn!(%error, "a connection could not move to its thread and is closed"),
+                            Err(error) => tracing::warn!(%error, "cannot move a connection to its thread; closing it"),
                         }
                     };
-                    tasks.spawn_on(moved, runtime)
+                    tasks.spawn_on(task, runtime)
                 }
             };
-        } else if number < limits.connections_max + REFUSED_CONNECTIONS_MAX {
+        } else if number < limits.connections_max + REJECTED_CONNECTIONS_MAX {
             tasks.spawn(async move {
-                let _ = tokio::time::timeout(REFUSAL_TIME, connection.run(stream, Refusing)).await;
+                let _ = tokio::time::timeout(REJECTION_TIMEOUT, connection.run(stream, OverloadService)).await;
             });
         }
     }
@@ -196,8 +206,8 @@ where
     drain(tasks, limits.drain_time_max).await
 }
 
-/// Returns once the signal is given, or its sender is dropped.
-async fn stopped(stop: &mut watch::Receiver<bool>) {
+/// Returns when the signal is set or its sender is dropped.
+async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
@@ -206,9 +216,9 @@ async fn drain(mut tasks: JoinSet<()>, time_max: Duration) -> io::Result<usize> 
     if tokio::time::timeout(time_max, all).await.is_ok() {
         return Ok(0);
     }
-    let cut = tasks.len();
+    let aborted = tasks.len();
     tasks.shutdown().await;
-    Ok(cut)
+    Ok(aborted)
 }
 
 fn builder(limits: &ServeLimits) -> Builder<TokioExecutor> {
@@ -227,8 +237,8 @@ fn builder(limits: &ServeLimits) -> Builder<TokioExecutor> {
         .max_frame_size(limits.frame_bytes_max)
         .max_header_list_size(limits.header_bytes_max)
         .max_send_buf_size(limits.send_buffer_bytes_max)
-        // Allow as many calls cancelled before acceptance as may be under way, or one burst of them would cut every watch and lease of the
-        // connection.
+        // Allow as many calls to be cancelled before acceptance as may be in flight. Otherwise one burst of cancellations would end every
+        // watch and lease stream of the connection.
         .max_pending_accept_reset_streams(limits.streams_max as usize)
         .keep_alive_interval((!limits.ping_interval.is_zero()).then_some(limits.ping_interval))
         .keep_alive_timeout(limits.ping_time_max)
@@ -236,64 +246,64 @@ fn builder(limits: &ServeLimits) -> Builder<TokioExecutor> {
     builder
 }
 
-fn accept_failed_for_good(error: &io::Error) -> bool {
+fn is_fatal_accept_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::NotConnected | io::ErrorKind::Unsupported)
 }
 
-/// A counted place among the open connections, given back when dropped.
-struct Place {
+/// A slot in the count of open connections, released on drop.
+struct ConnectionSlot {
     open: Arc<AtomicUsize>,
-    number: usize,
+    index: usize,
 }
 
-impl Place {
-    fn take(open: &Arc<AtomicUsize>) -> Self {
-        let number = open.fetch_add(1, Ordering::Relaxed);
-        Self { open: open.clone(), number }
+impl ConnectionSlot {
+    fn acquire(open: &Arc<AtomicUsize>) -> Self {
+        let index = open.fetch_add(1, Ordering::Relaxed);
+        Self { open: open.clone(), index }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// How a connection ended.
-type Ended = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+type ConnectionResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 struct Connection {
-    from: SocketAddr,
-    divert: Divert,
+    remote_address: SocketAddr,
+    interceptor: ConnectionInterceptor,
     tls: Option<Arc<ServerTls>>,
-    traffic: Arc<Traffic>,
-    direct: Option<Arc<dyn Direct>>,
+    traffic: Arc<TrafficCounters>,
+    http2_service: Option<Arc<dyn Http2Service>>,
     limits: Arc<ServeLimits>,
     builder: Arc<Builder<TokioExecutor>>,
     stop: watch::Receiver<bool>,
-    _place: Place,
+    _slot: ConnectionSlot,
 }
 
 impl Connection {
     async fn run<S>(mut self, stream: TcpStream, service: S)
     where
-        S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = Answering> + Clone + Send + 'static,
+        S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
     {
         let (stream, name) = match self.tls {
             None => (Stream::Plain(stream), None),
-            Some(tls) => match tls.accept(stream, self.from).await {
+            Some(tls) => match tls.accept(stream, self.remote_address).await {
                 Some(accepted) => accepted,
                 None => return,
             },
         };
-        let Some(stream) = self.divert.offer(stream).await else { return };
-        let client = Client { encrypted: matches!(stream, Stream::Tls(_)), name };
-        let heads = Arc::<Heads>::default();
-        let pings = Pings::new(self.limits.ping_apart_min);
-        let mut stream = Readable::new(Counted { stream, traffic: self.traffic, pings, heads: heads.clone() });
+        let Some(stream) = self.interceptor.intercept(stream).await else { return };
+        let client = ClientInfo { encrypted: matches!(stream, Stream::Tls(_)), name };
+        let header_timeout = Arc::<HeaderTimeout>::default();
+        let pings = PingLimiter::new(self.limits.ping_apart_min);
+        let mut stream =
+            AuthorityRepairStream::new(MeteredStream { stream, traffic: self.traffic, pings, header_timeout: header_timeout.clone() });
         let serving = async {
-            let mut stop = seldom(stopped(&mut self.stop));
-            if let Some(direct) = &self.direct {
+            let mut stop = gated(wait_for_stop(&mut self.stop));
+            if let Some(direct) = &self.http2_service {
                 let is_http2 = tokio::select! {
                     is_http2 = stream.is_http2() => is_http2?,
                     () = &mut stop => return Ok(()),
@@ -302,85 +312,85 @@ impl Connection {
                     return http2::serve(stream, &**direct, &client, &self.limits, stop).await;
                 }
             }
-            let said = heads.clone();
+            let request_timeout = header_timeout.clone();
             let service = service_fn(move |mut request: Request<Incoming>| {
-                client.mark(&mut request);
-                said.asked();
+                client.add_tls_extensions(&mut request);
+                request_timeout.mark_complete();
                 service.clone().call(request)
             });
             let mut serving = pin!(self.builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {
-                ended = serving.as_mut() => return ended,
+                result = serving.as_mut() => return result,
                 () = stop => serving.as_mut().graceful_shutdown(),
             }
             serving.await
         };
-        let ended: Ended = tokio::select! {
-            ended = serving => ended,
-            () = seldom(heads.late(self.limits.header_time_max)) => Err("the client said nothing, or not enough, for too long".into()),
+        let result: ConnectionResult = tokio::select! {
+            result = serving => result,
+            () = gated(header_timeout.expired(self.limits.header_time_max)) => Err("timed out waiting for the client's first request headers".into()),
         };
-        if let Err(error) = ended {
-            tracing::debug!(%error, "a connection ended early");
+        if let Err(error) = result {
+            tracing::debug!(%error, "connection closed with an error");
         }
     }
 }
 
-/// What TLS says of a connection's other end.
-struct Client {
+/// The client's TLS status and certificate name.
+struct ClientInfo {
     encrypted: bool,
     name: Option<ClientName>,
 }
 
-impl Client {
-    fn mark<B>(&self, request: &mut Request<B>) {
+impl ClientInfo {
+    fn add_tls_extensions<B>(&self, request: &mut Request<B>) {
         if self.encrypted {
             request.extensions_mut().insert(Encrypted);
         }
-        self.identify(request);
+        self.add_client_name(request);
     }
 
-    fn identify<B>(&self, request: &mut Request<B>) {
+    fn add_client_name<B>(&self, request: &mut Request<B>) {
         if let Some(name) = &self.name {
             request.extensions_mut().insert(name.clone());
         }
     }
 }
 
-/// In the extensions of every request that [`serve`] took by TLS.
+/// A marker in the extensions of every request that [`serve`] received over TLS.
 #[derive(Debug, Clone, Copy)]
 pub struct Encrypted;
 
-/// Answers whatever is asked with "too many connections".
+/// Rejects every request with "too many connections".
 #[derive(Clone)]
-struct Refusing;
+struct OverloadService;
 
-impl Service<Request<Incoming>> for Refusing {
+impl Service<Request<Incoming>> for OverloadService {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Incoming>) -> Answering {
-        const WHY: &str = "too many connections to this server";
-        let answer = if is_grpc(&request) {
-            tonic::Status::resource_exhausted(WHY).into_http()
+    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        const MESSAGE: &str = "too many connections to this server";
+        let response = if is_grpc(&request) {
+            tonic::Status::resource_exhausted(MESSAGE).into_http()
         } else {
-            text(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", format!("{WHY}\n"))
+            text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", format!("{MESSAGE}\n"))
         };
-        Box::pin(std::future::ready(Ok(answer)))
+        Box::pin(std::future::ready(Ok(response)))
     }
 }
 
 /// Whether a request is a gRPC call, by its content type.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
-    request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    request.headers().get(CONTENT_TYPE).is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// A whole answer of HTTP.
-pub fn text(status: StatusCode, content_type: &'static str, body: impl Into<bytes::Bytes>) -> Response<Body> {
+/// Builds an HTTP response with a complete body.
+pub fn text_response(status: StatusCode, content_type: &'static str, body: impl Into<bytes::Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(body.into())));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

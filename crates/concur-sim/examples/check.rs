@@ -1,4 +1,4 @@
-//! `concur check` without the program around it, which builds in seconds: for seeded defects, and while working on a protocol.
+//! `concur check` without the rest of the CLI, so that it builds quickly. Use it for seeded defects and while developing a protocol.
 
 use concur_sim::{Options, check};
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Writes a file with the fitted costs of your machine. `docs/benchmarks.md` says what to measure for it.
+//! Prints a cost file fitted to your machine. `docs/benchmarks.md` describes the measurements that it needs.
 
 use concur_sim::load::{Bench, Cost, FittedCost, Load, run};
 use std::error::Error;
@@ -7,9 +7,9 @@ use std::io::read_to_string;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Reads a line for each `concur bench`: clients, writes a second, then microseconds: the median latency, the servers' and the generator's
-/// processor time for a write.
-fn read(line: &str) -> Result<Bench, Box<dyn Error>> {
+/// Parses the result of one `concur bench` run: clients, writes per second, and then, in microseconds, the median latency and the CPU time
+/// per write of the servers and of the load generator.
+fn parse_bench(line: &str) -> Result<Bench, Box<dyn Error>> {
     let numbers = line.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
     let &[clients, throughput, p50_us, servers_us, generator_us] = numbers.as_slice() else {
         return Err(format!("`{line}` has {} numbers instead of 5", numbers.len()).into());
@@ -21,8 +21,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let (Some(machine), Some(date)) = (arguments.next(), arguments.next()) else { return Err("usage: fit MACHINE DATE < measured".into()) };
     let cores = std::thread::available_parallelism()?.get();
-    let raft = concur_decision::find("raft").ok_or("there is no raft")?;
-    let measured = read_to_string(std::io::stdin())?.lines().map(read).collect::<Result<Vec<_>, _>>()?;
+    let raft = concur_decision::find("raft").ok_or("raft is not registered")?;
+    let measured = read_to_string(std::io::stdin())?.lines().map(parse_bench).collect::<Result<Vec<_>, _>>()?;
     let cost = Cost::fit(&measured, raft, cores)?;
     eprintln!("clients  writes/s  p50 µs  servers µs  generator µs   measured, then simulated");
     for bench in &measured {

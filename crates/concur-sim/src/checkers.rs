@@ -2,11 +2,11 @@
 
 pub(crate) mod decisions;
 pub(crate) mod history;
-mod lead;
+pub(crate) mod instrumented_store;
+mod leader_stability;
 pub(crate) mod ledger;
-mod levels;
-mod linear;
-mod progress;
-mod steady;
+mod linearizability;
+mod liveness;
+mod preferred_leader;
+mod read_levels;
 mod watch;
-pub(crate) mod witness;

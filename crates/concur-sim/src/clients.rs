@@ -1,60 +1,60 @@
-//! Clients: what they ask, whom, how they retry, and the history that they remember.
+//! Simulated clients: their requests, choice of node, retries and recorded histories.
 //!
-//! A client does one operation after the other. With a session it retries a command whose outcome it does not know, under the same number,
-//! at another node; without one it counts it as unknown and goes on. All clients retry reads, and requests that were refused without
-//! effect. Some clients send several commands in a row without waiting, and never retry them.
+//! A client runs one operation at a time. If a command's outcome is unknown, a client with a session retries it at another node under the
+//! same sequence number; a client without one records it as unknown and continues. All clients retry reads, and requests that were rejected
+//! without effect. Some clients pipeline several commands without waiting, and never retry them.
 
 use crate::checkers::ledger::Violation;
 use crate::requests;
 use crate::requests::OpId;
-use crate::schedule::Act;
+use crate::schedule::OperationKind;
 use crate::world::World;
-use crate::world::client::{Doing, Event, Sent};
-use crate::world::events::Thing;
+use crate::world::client::{HistoryEntry, InflightRequest, PendingOp};
+use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local::Asker;
+use crate::world::local_group::Requester;
 use bytes::Bytes;
 use concur_core::{Epoch, Freshness, Frontier, GroupId, Position, ReadToken, ReplicaId, SessionId};
-use concur_replica::{InSession, Refused, Reply, Request};
+use concur_replica::{Refused, Reply, Request, SessionPosition};
 use std::time::Duration;
 
-/// The cluster that tokens name.
+/// The cluster id in read tokens.
 const CLUSTER: u64 = 1;
 
 /// The frontier that a write must follow.
-fn asks(token: &ReadToken, group: usize) -> Option<Frontier> {
-    token.asks(Freshness::Causal, CLUSTER, GroupId(group as u64), Epoch(0)).expect("there is one history")
+fn required_frontier(token: &ReadToken, group: usize) -> Option<Frontier> {
+    token.required_frontier(Freshness::Causal, CLUSTER, GroupId(group as u64), Epoch(0)).expect("a run has only one cluster history")
 }
 
 impl World<'_> {
-    /// A client continues its operation, or begins the next.
-    pub(crate) fn act(&mut self, group: usize, index: usize) -> Result<(), Violation> {
-        self.send_ahead(group, index);
+    /// Continues a client's current operation, or begins its next.
+    pub(crate) fn advance_client(&mut self, group: usize, index: usize) -> Result<(), Violation> {
+        self.send_pipelined(group, index);
         let now = self.now;
         let Group { clients, ledger, .. } = &mut self.groups[group];
-        let others = clients.len();
+        let client_count = clients.len();
         let client = &mut clients[index];
-        if client.doing.is_none() {
+        if client.pending.is_none() {
             let Some(&operation) = client.operations.get(client.next) else { return Ok(()) };
-            let giver = self.schedule.hands_on(client.index, operation.number, others);
-            let handed = giver.map(|giver| (giver, clients[giver].over()));
-            let token = giver.map(|giver| clients[giver].token.clone());
+            let token_source = self.schedule.token_source(client.index, operation.number, client_count);
+            let received_token = token_source.map(|token_source| (token_source, clients[token_source].finished_count()));
+            let token = token_source.map(|token_source| clients[token_source].token.clone());
             let client = &mut clients[index];
-            token.iter().for_each(|token| client.token.join(token).expect("there is one history"));
+            token.iter().for_each(|token| client.token.join(token).expect("a run has only one cluster history"));
             let level = client.level_of(&operation);
             client.next += 1;
             let id = OpId { client: client.index as u16, number: operation.number };
-            let seen = client.seen.get(&operation.key).copied().unwrap_or_default();
+            let seen = client.seen_revisions.get(&operation.key).copied().unwrap_or_default();
             let command = (!operation.act.is_read()).then(|| requests::command(id, &operation, seen));
             if let Some(command) = &command {
-                ledger.ask(command.clone(), id);
+                ledger.record_request(command.clone(), id);
             }
             let node = client.home;
-            let event = Event {
+            let entry = HistoryEntry {
                 id,
                 operation,
                 level,
-                handed,
+                received_token,
                 awaited: true,
                 invoked: now,
                 returned: None,
@@ -62,41 +62,50 @@ impl World<'_> {
                 answer: Bytes::new(),
                 query: Bytes::new(),
             };
-            client.history.push(event);
-            let moves = client.moves || self.nodes[usize::from(node.0)].locals[group].id.is_none();
-            client.doing =
-                Some(Doing { operation, id, command, attempt: 0, failures: 0, node, opening: None, doubtful: false, query: Bytes::new() });
+            client.history.push(entry);
+            let moves = client.moves || self.nodes[usize::from(node.0)].groups[group].id.is_none();
+            client.pending = Some(PendingOp {
+                operation,
+                id,
+                command,
+                attempt: 0,
+                failures: 0,
+                node,
+                opening_session: None,
+                in_doubt: false,
+                query: Bytes::new(),
+            });
             if moves {
-                self.move_on(group, index);
+                self.switch_node(group, index);
             }
         }
-        self.attempt(group, index);
+        self.send_attempt(group, index);
         Ok(())
     }
 
-    /// Sends commands without waiting for answers, as long as another command follows. They are never retried, so the outcome of some stays
+    /// Pipelines commands without waiting for replies, as long as another command follows. They are never retried, so some outcomes stay
     /// unknown.
-    fn send_ahead(&mut self, group: usize, index: usize) {
+    fn send_pipelined(&mut self, group: usize, index: usize) {
         let (now, timeout, delay) = (self.now, self.schedule.tuning.election * 4, self.schedule.network.client);
         for _ in 0..self.schedule.tuning.unawaited_max {
             let Group { clients, ledger, .. } = &mut self.groups[group];
             let client = &mut clients[index];
-            let idle = client.doing.is_none() && !client.moves && !client.wants_session;
+            let idle = client.pending.is_none() && !client.moves && !client.wants_session;
             let Some([operation, next]) = client.operations.get(client.next..client.next + 2) else { return };
             if !idle || operation.act.is_read() || next.act.is_read() {
                 return;
             }
             let (operation, id, node) = (*operation, OpId { client: client.index as u16, number: operation.number }, client.home);
-            let body = requests::command(id, &operation, client.seen.get(&operation.key).copied().unwrap_or_default());
-            ledger.ask(body.clone(), id);
+            let body = requests::command(id, &operation, client.seen_revisions.get(&operation.key).copied().unwrap_or_default());
+            ledger.record_request(body.clone(), id);
             (client.next, client.attempts) = (client.next + 1, client.attempts + 1);
             let attempt = client.attempts;
-            client.unawaited.insert(attempt, client.history.len());
-            client.history.push(Event {
+            client.pipelined.insert(attempt, client.history.len());
+            client.history.push(HistoryEntry {
                 id,
                 operation,
                 level: Freshness::Strong,
-                handed: None,
+                received_token: None,
                 awaited: false,
                 invoked: now,
                 returned: None,
@@ -105,64 +114,65 @@ impl World<'_> {
                 query: Bytes::new(),
             });
             let request = Request::Command { session: None, body, timeout };
-            let sent = Sent { group, by: Asker::Client(index), attempt, request, writes: true, query: None };
-            self.after(delay, Thing::Request { node: usize::from(node.0), sent: Box::new(sent) });
+            let sent = InflightRequest { group, requester: Requester::Client(index), attempt, request, writes: true, query: None };
+            self.schedule_after(delay, Event::Request { node: usize::from(node.0), sent: Box::new(sent) });
         }
     }
 
-    /// The client turns to another node: a member, or now and then one that was removed, or is none yet.
-    fn move_on(&mut self, group: usize, index: usize) {
-        let stray = self.schedule.operated && !self.healed && self.rng.chance(80_000);
-        let members = self.groups[group].roster.newest().everyone();
-        let nodes: Vec<usize> = if stray {
+    /// Moves the client to another node: usually a member, but occasionally a removed or spare machine.
+    fn switch_node(&mut self, group: usize, index: usize) {
+        let is_stray = self.schedule.operated && !self.healed && self.rng.chance(80_000);
+        let members = self.groups[group].roster.latest().member_ids();
+        let nodes: Vec<usize> = if is_stray {
             (0..self.nodes.len()).collect()
         } else {
             members.iter().filter_map(|id| self.groups[group].roster.machine(id)).collect()
         };
         let node = ReplicaId(nodes[self.rng.below(nodes.len() as u64) as usize] as u8);
-        if let Some(doing) = &mut self.groups[group].clients[index].doing {
-            doing.node = node;
+        if let Some(pending) = &mut self.groups[group].clients[index].pending {
+            pending.node = node;
         }
     }
 
     /// Sends the next attempt of the client's current operation.
-    fn attempt(&mut self, group: usize, index: usize) {
+    fn send_attempt(&mut self, group: usize, index: usize) {
         let election = self.schedule.tuning.election.as_nanos() as u64;
         let timeout = Duration::from_nanos(self.rng.between(election, 4 * election));
-        let alone = self.rng.chance(200_000);
+        let driver_queries = self.rng.chance(200_000);
         let seed = self.schedule.seed;
         let client = &mut self.groups[group].clients[index];
         client.attempts += 1;
         let attempt = client.attempts;
-        let doing = client.doing.as_mut().expect("a client that attempts is doing something");
-        doing.attempt = attempt;
-        doing.opening = None;
+        let pending = client.pending.as_mut().expect("an attempt belongs to a pending operation");
+        pending.attempt = attempt;
+        pending.opening_session = None;
         let mut driver_reads = None;
-        let request = match (&doing.command, client.session) {
+        let request = match (&pending.command, client.session) {
             (Some(_), None) if client.wants_session => {
                 client.sessions += 1;
                 let session = SessionId(seed.wrapping_mul(1 << 20) ^ (client.index as u64) << 10 ^ client.sessions);
-                doing.opening = Some(session);
-                client.number = 0;
+                pending.opening_session = Some(session);
+                client.sequence = 0;
                 Request::OpenSession { session, timeout }
             }
             (Some(body), session) => {
-                let number = client.number;
-                let session = session.map(|session| InSession { session, number, received_below: number });
-                let after = client.freshness.uses_token().then(|| asks(&client.token, group)).flatten();
+                let number = client.sequence;
+                let session = session.map(|session| SessionPosition { session, number, received_below: number });
+                let after = client.freshness.uses_token().then(|| required_frontier(&client.token, group)).flatten();
                 match after {
                     Some(after) => Request::CommandAfter { after, session, body: body.clone(), timeout },
                     None => Request::Command { session, body: body.clone(), timeout },
                 }
             }
             (None, _) => {
-                let level = client.history.last().expect("it was begun").level;
-                let consistency = client.token.consistency(level, CLUSTER, GroupId(group as u64), Epoch(0)).expect("there is one history");
-                let footprint = requests::footprint(&doing.operation);
-                let query = requests::query(doing.id, attempt, &doing.operation);
-                doing.query = query.clone();
-                // Some drivers read the machine themselves, which they may for one key.
-                let query = if alone && doing.operation.act != Act::GetAll {
+                let level = client.history.last().expect("a pending operation has a history entry").level;
+                let consistency =
+                    client.token.consistency(level, CLUSTER, GroupId(group as u64), Epoch(0)).expect("a run has only one cluster history");
+                let footprint = requests::footprint(&pending.operation);
+                let query = requests::query(pending.id, attempt, &pending.operation);
+                pending.query = query.clone();
+                // Some drivers query the state machine themselves, which is allowed for a single key.
+                let query = if driver_queries && pending.operation.act != OperationKind::GetAll {
                     driver_reads = Some(query);
                     None
                 } else {
@@ -171,14 +181,17 @@ impl World<'_> {
                 Request::Read { consistency, footprint, query, timeout }
             }
         };
-        let (writes, node) = (doing.command.is_some(), usize::from(doing.node.0));
-        let sent = Sent { group, by: Asker::Client(index), attempt, request, writes, query: driver_reads };
+        let (writes, node) = (pending.command.is_some(), usize::from(pending.node.0));
+        let sent = InflightRequest { group, requester: Requester::Client(index), attempt, request, writes, query: driver_reads };
         let delay = self.schedule.network.client;
-        self.after(delay, Thing::Request { node, sent: Box::new(sent) });
-        self.after(delay * 2 + timeout + self.schedule.tuning.heartbeat * 2, Thing::Timeout { group, client: index, attempt });
+        self.schedule_after(delay, Event::Request { node, sent: Box::new(sent) });
+        self.schedule_after(
+            delay * 2 + timeout + self.schedule.tuning.heartbeat * 2,
+            Event::ClientTimeout { group, client: index, attempt },
+        );
     }
 
-    pub(crate) fn replied(
+    pub(crate) fn handle_reply(
         &mut self,
         group: usize,
         index: usize,
@@ -188,113 +201,113 @@ impl World<'_> {
     ) -> Result<(), Violation> {
         let now = self.now;
         let client = &mut self.groups[group].clients[index];
-        if let Some(sent) = client.unawaited.remove(&attempt) {
+        if let Some(sent) = client.pipelined.remove(&attempt) {
             if let Ok(reply) = result {
-                let event = &mut client.history[sent];
-                (event.returned, event.answer) = (Some(now), reply.body);
+                let entry = &mut client.history[sent];
+                (entry.returned, entry.answer) = (Some(now), reply.body);
             }
             return Ok(());
         }
-        let Some(doing) = client.doing.as_mut().filter(|doing| doing.attempt == attempt) else {
+        let Some(pending) = client.pending.as_mut().filter(|pending| pending.attempt == attempt) else {
             return Ok(());
         };
         match result {
-            Ok(_) if doing.opening.is_some() => {
-                let session = doing.opening.take();
+            Ok(_) if pending.opening_session.is_some() => {
+                let session = pending.opening_session.take();
                 let client = &mut self.groups[group].clients[index];
-                (client.session, client.before_session) = (session, client.history.len() - 1);
-                self.attempt(group, index);
+                (client.session, client.session_start) = (session, client.history.len() - 1);
+                self.send_attempt(group, index);
             }
-            Ok(reply) => self.complete(group, index, reply.body, applied),
-            Err(Refused::Unknown) => self.in_doubt(group, index),
+            Ok(reply) => self.complete_operation(group, index, reply.body, applied),
+            Err(Refused::Unknown) => self.handle_unknown_outcome(group, index),
             Err(Refused::NoSession) => {
-                let doubtful = doing.doubtful;
-                self.met.insert("session lost");
+                let in_doubt = pending.in_doubt;
+                self.covered.insert("session lost");
                 self.groups[group].clients[index].session = None;
-                if doubtful { self.give_up(group, index) } else { self.try_later(group, index) }
+                if in_doubt { self.abandon_operation(group, index) } else { self.schedule_retry(group, index) }
             }
             Err(Refused::NeedsQuery | Refused::TooLarge) => {
-                return Err(Violation::new("refused", format!("{result:?} to {} ", doing.id)));
+                return Err(Violation::new("refused", format!("unexpected {result:?} for {} ", pending.id)));
             }
             Err(Refused::Busy | Refused::Expired | Refused::Stopping) => {
                 if result == Err(Refused::Busy) {
-                    self.met.insert("busy");
+                    self.covered.insert("busy");
                 }
-                self.try_later(group, index);
+                self.schedule_retry(group, index);
             }
         }
         Ok(())
     }
 
-    pub(crate) fn timed_out(&mut self, group: usize, index: usize, attempt: u32) -> Result<(), Violation> {
-        if self.groups[group].clients[index].doing.as_ref().is_some_and(|doing| doing.attempt == attempt) {
-            self.met.insert("client timeout");
-            self.in_doubt(group, index);
+    pub(crate) fn handle_timeout(&mut self, group: usize, index: usize, attempt: u32) -> Result<(), Violation> {
+        if self.groups[group].clients[index].pending.as_ref().is_some_and(|pending| pending.attempt == attempt) {
+            self.covered.insert("client timeout");
+            self.handle_unknown_outcome(group, index);
         }
         Ok(())
     }
 
-    /// The attempt may have been applied, or may yet be.
-    fn in_doubt(&mut self, group: usize, index: usize) {
+    /// Handles an attempt that may have been applied, or may still be.
+    fn handle_unknown_outcome(&mut self, group: usize, index: usize) {
         let client = &mut self.groups[group].clients[index];
-        let doing = client.doing.as_mut().expect("it is in doubt of something");
-        if doing.opening.is_some() || doing.command.is_none() {
-            return self.try_later(group, index);
+        let pending = client.pending.as_mut().expect("an unknown outcome belongs to a pending operation");
+        if pending.opening_session.is_some() || pending.command.is_none() {
+            return self.schedule_retry(group, index);
         }
-        doing.doubtful = true;
+        pending.in_doubt = true;
         if client.session.is_some() {
-            self.met.insert("retried in a session");
-            self.try_later(group, index);
+            self.covered.insert("retried in a session");
+            self.schedule_retry(group, index);
         } else {
-            self.give_up(group, index);
+            self.abandon_operation(group, index);
         }
     }
 
-    /// The outcome stays unknown.
-    fn give_up(&mut self, group: usize, index: usize) {
-        self.met.insert("outcome unknown");
+    /// Abandons the current operation, leaving its outcome unknown.
+    fn abandon_operation(&mut self, group: usize, index: usize) {
+        self.covered.insert("outcome unknown");
         let client = &mut self.groups[group].clients[index];
-        client.doing = None;
-        // If it was applied in a session, it may still be: that number is used.
-        client.number += 1;
-        self.think(group, index);
+        client.pending = None;
+        // The command may still be applied in the session, so its sequence number cannot be reused.
+        client.sequence += 1;
+        self.schedule_next_operation(group, index);
     }
 
-    fn try_later(&mut self, group: usize, index: usize) {
-        let doing = self.groups[group].clients[index].doing.as_mut().expect("it tries something");
-        doing.failures += 1;
-        // No later reply to this attempt counts.
+    fn schedule_retry(&mut self, group: usize, index: usize) {
+        let pending = self.groups[group].clients[index].pending.as_mut().expect("a retry belongs to a pending operation");
+        pending.failures += 1;
+        // Ignore any late reply to this attempt.
         self.groups[group].clients[index].attempts += 1;
         let attempt = self.groups[group].clients[index].attempts;
-        let doing = self.groups[group].clients[index].doing.as_mut().expect("it tries something");
-        doing.attempt = attempt;
-        let failures = doing.failures.min(5);
-        self.move_on(group, index);
-        let most = (2_000_u64 << failures).min(self.schedule.tuning.election.as_micros() as u64 / 2);
-        let later = Duration::from_micros(self.rng.between(500, most.max(501)));
-        self.after(later, Thing::Act { group, client: index });
+        let pending = self.groups[group].clients[index].pending.as_mut().expect("a retry belongs to a pending operation");
+        pending.attempt = attempt;
+        let failures = pending.failures.min(5);
+        self.switch_node(group, index);
+        let backoff_max = (2_000_u64 << failures).min(self.schedule.tuning.election.as_micros() as u64 / 2);
+        let backoff = Duration::from_micros(self.rng.between(500, backoff_max.max(501)));
+        self.schedule_after(backoff, Event::AdvanceClient { group, client: index });
     }
 
-    fn complete(&mut self, group: usize, index: usize, answer: Bytes, applied: Frontier) {
+    fn complete_operation(&mut self, group: usize, index: usize, answer: Bytes, applied: Frontier) {
         let now = self.now;
         let client = &mut self.groups[group].clients[index];
-        let doing = client.doing.take().expect("something was answered");
-        client.remember(&doing.operation, &answer);
+        let pending = client.pending.take().expect("a reply belongs to a pending operation");
+        client.record_revision(&pending.operation, &answer);
         let at = Position { cluster: CLUSTER, group: GroupId(group as u64), history: Epoch(0), applied };
-        client.token.note(at, doing.command.is_some());
-        let event = client.history.last_mut().expect("it was begun");
-        (event.returned, event.answered_by, event.answer, event.query) = (Some(now), doing.node, answer, doing.query);
-        client.progress = now;
-        if doing.command.is_some() {
-            client.number += 1;
+        client.token.record(at, pending.command.is_some());
+        let entry = client.history.last_mut().expect("a pending operation has a history entry");
+        (entry.returned, entry.answered_by, entry.answer, entry.query) = (Some(now), pending.node, answer, pending.query);
+        client.last_progress = now;
+        if pending.command.is_some() {
+            client.sequence += 1;
         }
-        self.think(group, index);
+        self.schedule_next_operation(group, index);
     }
 
-    fn think(&mut self, group: usize, index: usize) {
+    fn schedule_next_operation(&mut self, group: usize, index: usize) {
         let client = &self.groups[group].clients[index];
         let Some(operation) = client.operations.get(client.next) else { return };
-        let hurry = if self.healed { 8 } else { 1 };
-        self.after(operation.think / hurry, Thing::Act { group, client: index });
+        let speedup = if self.healed { 8 } else { 1 };
+        self.schedule_after(operation.think / speedup, Event::AdvanceClient { group, client: index });
     }
 }

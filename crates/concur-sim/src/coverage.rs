@@ -1,19 +1,19 @@
-//! What a sweep covered: in how many seeds each fault struck and each transition occurred. A transition counts for the swept protocol only
-//! if that protocol made it, even if other protocols of the run have one of the same name.
+//! The coverage of a sweep: the number of seeds in which each fault and each transition occurred. A transition counts for the protocol
+//! under test only if that protocol made it, even if another protocol in the run has one of the same name.
 
 use crate::fault::Fault;
 use crate::outcome::Outcome;
-use crate::schedule::takes_sizes;
+use crate::schedule::accepts_custom_quorums;
 use concur_core::Strategy;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// In how many seeds each thing was covered.
+/// The number of seeds that covered each fault and transition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// How many seeds there were.
+    /// The total number of seeds.
     pub seeds: u64,
-    /// Everything that was covered in at least one.
+    /// The count for each fault and transition that occurred in at least one seed.
     pub met: BTreeMap<&'static str, u64>,
 }
 
@@ -22,16 +22,16 @@ const LARGE_SWEEP: u64 = 10_000;
 const TRANSITION_SEEDS: u64 = 100;
 
 /// A group began with custom quorum sizes.
-pub(crate) const SIZES_CHOSEN: &str = "sizes of quorums chosen";
+pub(crate) const CUSTOM_QUORUM_SIZES: &str = "sizes of quorums chosen";
 
-/// A leader handed over to a preferred voter.
-const LEAD_HANDED_OVER: &str = "lead handed over";
+/// A leader transferred leadership to a preferred voter.
+const LEADERSHIP_TRANSFERRED: &str = "transfer to preferred leader proposed";
 
-/// A leader waited for a member's next batch until the time was up.
-const BUNDLE_WAITED: &str = "bundle waited in vain";
+/// A leader timed out waiting for a member's next batch.
+const BUNDLE_TIMED_OUT: &str = "bundle wait timed out";
 
-/// What every strategy passes through in a sweep with all faults: the replica's own transitions, and the world's.
-const EVERYWHERE: &[(&str, Option<Fault>)] = &[
+/// The transitions of the replica and of the simulator that every strategy must cover in a sweep with all faults.
+const COMMON_TRANSITIONS: &[(&str, Option<Fault>)] = &[
     ("torn tail at restart", Some(Fault::PowerLoss)),
     ("restarted from records", Some(Fault::Kill)),
     ("power lost between write and sync", Some(Fault::CrashAtWrite)),
@@ -49,7 +49,7 @@ const EVERYWHERE: &[(&str, Option<Fault>)] = &[
     ("misdirected write refused at restart", Some(Fault::MisdirectedWrite)),
     ("lost segment refused at restart", Some(Fault::LostSegment)),
     ("lost state refused at restart", Some(Fault::LostState)),
-    (SIZES_CHOSEN, None),
+    (CUSTOM_QUORUM_SIZES, None),
     ("message waits for a restart", Some(Fault::Stale)),
     ("log checkpoint", None),
     ("state fetched", Some(Fault::PowerLoss)),
@@ -57,23 +57,23 @@ const EVERYWHERE: &[(&str, Option<Fault>)] = &[
     ("view lost", Some(Fault::PowerLoss)),
     ("retried in a session", Some(Fault::Loss)),
     ("duplicate batch skipped", Some(Fault::Loss)),
-    ("batch out of turn", Some(Fault::Loss)),
+    ("batch committed out of order", Some(Fault::Loss)),
     ("session lost", None),
     ("outcome unknown", Some(Fault::PowerLossAll)),
-    ("seal executed", Some(Fault::Change)),
-    ("seal executed from the feed", Some(Fault::Change)),
-    ("seal voided", Some(Fault::Change)),
-    ("batch voided by a seal", Some(Fault::Change)),
-    ("read voided by a seal", Some(Fault::Change)),
+    ("reconfiguration applied", Some(Fault::Change)),
+    ("reconfiguration applied from the feed", Some(Fault::Change)),
+    ("reconfiguration superseded", Some(Fault::Change)),
+    ("batch resubmitted after a reconfiguration", Some(Fault::Change)),
+    ("read barrier invalidated by a reconfiguration", Some(Fault::Change)),
     ("epoch entered", Some(Fault::Change)),
-    ("epoch entered by state", Some(Fault::Change)),
-    ("entered as first", Some(Fault::Change)),
-    ("state of a later epoch installed", Some(Fault::Change)),
-    ("fed", Some(Fault::Change)),
+    ("epoch entered by snapshot", Some(Fault::Change)),
+    ("epoch entered as first leader", Some(Fault::Change)),
+    ("snapshot of a later epoch installed", Some(Fault::Change)),
+    ("feed applied", Some(Fault::Change)),
     ("feed gone", Some(Fault::Change)),
     ("promotion proposed", Some(Fault::Change)),
-    ("change refused", Some(Fault::Change)),
-    ("disk of another life does not vote", Some(Fault::LostDisk)),
+    ("change rejected", Some(Fault::Change)),
+    ("disk of another incarnation does not vote", Some(Fault::LostDisk)),
     ("voter added", Some(Fault::Change)),
     ("promise kept", Some(Fault::Change)),
     ("newcomer to take another's place", Some(Fault::Change)),
@@ -84,8 +84,8 @@ const EVERYWHERE: &[(&str, Option<Fault>)] = &[
     ("vote weighed", Some(Fault::Change)),
     ("another made to lead", Some(Fault::Change)),
     ("member moved", Some(Fault::Change)),
-    (LEAD_HANDED_OVER, None),
-    (BUNDLE_WAITED, None),
+    (LEADERSHIP_TRANSFERRED, None),
+    (BUNDLE_TIMED_OUT, None),
     ("an even number of voters", Some(Fault::Change)),
     ("seven voters", Some(Fault::Change)),
     ("a single voter is left", Some(Fault::Change)),
@@ -102,19 +102,19 @@ const EVERYWHERE: &[(&str, Option<Fault>)] = &[
     ("a lost disk votes again", Some(Fault::LostDisk)),
 ];
 
-/// A line of the table.
+/// A row of the coverage table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     /// The fault or transition.
     pub name: &'static str,
-    /// In how many seeds it was covered.
+    /// The number of seeds that covered it.
     pub seeds: u64,
-    /// In how many it has to be.
+    /// The required number of seeds.
     pub least: u64,
 }
 
 impl Coverage {
-    /// Counts one run.
+    /// Adds the coverage of one run.
     pub fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
         for &name in &outcome.met {
@@ -122,7 +122,7 @@ impl Coverage {
         }
     }
 
-    /// Counts what another part of the sweep covered.
+    /// Merges the coverage of another part of the sweep.
     pub fn join(&mut self, other: &Coverage) {
         self.seeds += other.seeds;
         for (&name, &seeds) in &other.met {
@@ -130,31 +130,33 @@ impl Coverage {
         }
     }
 
-    /// The table: every enabled fault and every transition, with its actual and its required coverage. A sweep that is too small to expect
-    /// something rare need not cover it.
+    /// The coverage table: every enabled fault and every transition, with its actual and required count. A small sweep is not required to
+    /// cover rare events.
     pub fn lines(&self, strategy: &Strategy, faults: &[Fault]) -> Vec<Line> {
         let seeds = |name| self.met.get(name).copied().unwrap_or(0);
-        let enough = if self.seeds >= LARGE_SWEEP { TRANSITION_SEEDS } else { u64::from(self.seeds >= 1_000) };
-        // A sweep with only some faults need not cover what the others cause.
-        let whole = Fault::ALL.iter().all(|fault| faults.contains(fault));
-        let fault_least = if self.seeds >= 300 { (self.seeds / 100).max(1) } else { 0 };
-        let of_faults = faults.iter().map(|fault| Line { name: fault.name(), seeds: seeds(fault.name()), least: fault_least });
-        let mine = |name: &str, fault: Option<Fault>| {
-            let may_be = match name {
-                SIZES_CHOSEN => takes_sizes(strategy),
-                LEAD_HANDED_OVER | BUNDLE_WAITED => strategy.traits.has_leader,
+        let transition_min = if self.seeds >= LARGE_SWEEP { TRANSITION_SEEDS } else { u64::from(self.seeds >= 1_000) };
+        // A sweep with only some faults need not cover the transitions that the others cause.
+        let has_all_faults = Fault::ALL.iter().all(|fault| faults.contains(fault));
+        let fault_min = if self.seeds >= 300 { (self.seeds / 100).max(1) } else { 0 };
+        let fault_lines = faults.iter().map(|fault| Line { name: fault.name(), seeds: seeds(fault.name()), least: fault_min });
+        let is_required = |name: &str, fault: Option<Fault>| {
+            let is_possible = match name {
+                CUSTOM_QUORUM_SIZES => accepts_custom_quorums(strategy),
+                LEADERSHIP_TRANSFERRED | BUNDLE_TIMED_OUT => strategy.traits.has_leader,
                 _ => true,
             };
-            may_be && fault.is_none_or(|fault| faults.contains(&fault)) && !strategy.traits.transitions.contains(&name)
+            is_possible && fault.is_none_or(|fault| faults.contains(&fault)) && !strategy.traits.transitions.contains(&name)
         };
-        let of_world = EVERYWHERE.iter().filter(|&&(name, fault)| mine(name, fault));
-        let of_world = of_world.map(|&(name, _)| Line { name, seeds: seeds(name), least: if whole { enough } else { 0 } });
+        let common_lines = COMMON_TRANSITIONS.iter().filter(|&&(name, fault)| is_required(name, fault));
+        let common_lines =
+            common_lines.map(|&(name, _)| Line { name, seeds: seeds(name), least: if has_all_faults { transition_min } else { 0 } });
         let transitions = strategy.traits.transitions.iter();
-        let of_protocol = transitions.map(|&name| Line { name, seeds: seeds(name), least: if whole { enough } else { 0 } });
-        of_faults.chain(of_world).chain(of_protocol).collect()
+        let protocol_lines =
+            transitions.map(|&name| Line { name, seeds: seeds(name), least: if has_all_faults { transition_min } else { 0 } });
+        fault_lines.chain(common_lines).chain(protocol_lines).collect()
     }
 
-    /// The lines that fall short.
+    /// The rows whose coverage is below the requirement.
     pub fn missing(&self, strategy: &Strategy, faults: &[Fault]) -> Vec<Line> {
         self.lines(strategy, faults).into_iter().filter(|line| line.seeds < line.least).collect()
     }
@@ -162,7 +164,7 @@ impl Coverage {
 
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let short = if self.seeds < self.least { format!("  ✗ at least {}", self.least) } else { String::new() };
-        write!(f, "{:>9}  {}{short}", self.seeds, self.name)
+        let shortfall = if self.seeds < self.least { format!("  ✗ at least {}", self.least) } else { String::new() };
+        write!(f, "{:>9}  {}{shortfall}", self.seeds, self.name)
     }
 }

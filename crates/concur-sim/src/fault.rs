@@ -1,4 +1,4 @@
-//! The faults that a seed can draw, by name, and the episodes in which they strike.
+//! The kinds of fault that a seed can draw, and the episodes during which they are active.
 
 use concur_core::ReplicaSet;
 use std::fmt;
@@ -16,12 +16,12 @@ macro_rules! faults {
             /// Every kind.
             pub const ALL: &[Fault] = &[$(Fault::$variant),+];
 
-            /// The word that chooses it.
+            /// The name that selects this fault.
             pub fn name(self) -> &'static str {
                 match self { $(Fault::$variant => $name),+ }
             }
 
-            /// The group that it belongs to, which chooses all of its kinds.
+            /// The name of its group, which selects all faults in the group.
             pub fn group(self) -> &'static str {
                 match self { $(Fault::$variant => $group),+ }
             }
@@ -32,101 +32,104 @@ macro_rules! faults {
 faults! {
     /// Links lose messages.
     Loss = "loss" in "network",
-    /// Links deliver messages twice, the second one later.
+    /// Links duplicate messages; the copy arrives later.
     Duplicate = "duplicate" in "network",
     /// Links deliver messages out of order.
     Reorder = "reorder" in "network",
-    /// Links take from 1 ms to 10 s longer.
+    /// Links add a delay of 1 ms to 10 s.
     Delay = "delay" in "network",
-    /// A few messages arrive seconds late, whatever the links do by then.
+    /// A few messages arrive seconds late, even if the link is cut by then.
     Stale = "stale" in "network",
-    /// Two groups of nodes do not hear each other.
+    /// A partition separates two sets of nodes.
     Split = "split" in "partition",
-    /// Some nodes are heard and do not hear, or the other way round.
+    /// An asymmetric partition: some nodes can send but not receive, or the reverse.
     OneWay = "one-way" in "partition",
-    /// Two groups that only one node connects.
+    /// Two sets of nodes are connected only through one node.
     Bridge = "bridge" in "partition",
-    /// Each node hears only its two neighbours in a chain.
+    /// Each node reaches only its two neighbours in a chain.
     Chain = "chain" in "partition",
-    /// A split that comes and goes.
+    /// A partition repeatedly starts and heals.
     Flap = "flap" in "partition",
-    /// Clients do not reach some nodes, which reach each other.
+    /// Clients cannot reach some nodes, although the nodes reach each other.
     ClientSplit = "client-split" in "partition",
-    /// A process dies; what it wrote stays in the system's cache.
+    /// A process is killed; its writes survive in the page cache.
     Kill = "kill" in "crash",
-    /// A node loses power: of what was not synced, any subset of sectors stays.
+    /// A node loses power; any subset of its unsynced sectors survives.
     PowerLoss = "power-loss" in "crash",
     /// Several nodes lose power at once.
     PowerLossSome = "power-loss-some" in "crash",
     /// All nodes lose power at once.
     PowerLossAll = "power-loss-all" in "crash",
-    /// A node loses power again and again, soon after it starts.
+    /// A node repeatedly loses power soon after it starts.
     CrashLoop = "crash-loop" in "crash",
     /// A node loses power between its next write and the sync.
     CrashAtWrite = "crash-at-write" in "crash",
-    /// A node loses power between its next sync and what it would have sent.
+    /// A node loses power after its next sync, before it sends the messages that waited for it.
     CrashAtSync = "crash-at-sync" in "crash",
-    /// A node that began to lead, or did something else that is rare, is cut off at once, again and again.
+    /// Each node that becomes leader, or makes another rare transition, is isolated immediately.
     Chase = "chase" in "crash",
-    /// A process stands still for longer than any timeout.
+    /// A process is paused for longer than any timeout.
     Pause = "pause" in "crash",
-    /// A machine is suspended: its processes stand still and its monotonic clock with them; the wall clock goes on.
+    /// A machine is suspended: its processes and its monotonic clock stop, while the wall clock advances.
     Suspend = "suspend" in "crash",
-    /// A process is asked to stop, hands over, and is started again.
+    /// A process shuts down gracefully, transferring leadership, and is restarted.
     Stop = "stop" in "crash",
     /// Syncs take many times as long.
     SlowDisk = "slow-disk" in "disk",
     /// A sync does not return.
     StalledDisk = "stalled-disk" in "disk",
-    /// There is no room for another segment.
+    /// The disk has no space for another segment.
     FullDisk = "full-disk" in "disk",
     /// A sync fails; the node stops.
     FailedSync = "failed-sync" in "disk",
-    /// A write reaches the disk in part and fails; the node stops.
+    /// A write is partly completed and then fails; the node stops.
     ShortWrite = "short-write" in "disk",
-    /// The disk loses a write and reports success. Once a later write attests the lost one, a starting node must refuse the disk. Nobody
-    /// can detect the loss of the very last write, so the write is not lost if no later one was synced before the node starts.
+    /// The disk loses a write and reports success. Once a later write attests the lost one, a restarting node must reject the disk. The
+    /// loss of the very last write is undetectable, so the fault is undone if no later write was synced before the restart.
     LostWrite = "lost-write" in "disk",
-    /// The disk writes to the wrong place, often over durable data, and reports success. The node detects it like a lost write.
+    /// The disk writes to the wrong offset, often over durable data, and reports success. The node detects it like a lost write.
     MisdirectedWrite = "misdirected-write" in "disk",
-    /// A byte of what is durable changes while the node is down: it must refuse to vote, or lose nothing.
+    /// A durable byte of the log is corrupted while the node is down. The node must either refuse to vote or lose nothing.
     FlippedByte = "flipped-byte" in "disk",
-    /// A byte of what the embedded engine holds changes while the node is down: it must refuse to start.
+    /// A byte of the embedded engine's state is corrupted while the node is down. The node must refuse to start.
     FlippedState = "flipped-state" in "disk",
-    /// The embedded engine takes long to write, so that the log grows.
+    /// The embedded engine writes slowly, so the log grows.
     SlowEngine = "slow-engine" in "disk",
-    /// Everyone is told, again and again, that living peers are gone.
+    /// Nodes repeatedly get false hints that live peers are down.
     Suspicion = "suspicion" in "hints",
-    /// Wall clocks jump, back too.
+    /// Wall clocks jump forwards and backwards.
     ClockJump = "clock-jump" in "hints",
-    /// Monotonic clocks run apart, by up to a tenth.
+    /// Monotonic clocks drift by up to 10%.
     Drift = "drift" in "hints",
-    /// Some nodes are started with a program of another version, and later with this one again: the two do not read each other.
+    /// Some nodes temporarily run an incompatible version. The two versions cannot read each other's messages.
     MixedVersions = "mixed-versions" in "versions",
-    /// The members begin with a program of an earlier feature level, and are upgraded one after the other; some go back for a while.
+    /// The members start on a release with a lower feature level and get a rolling upgrade; some are rolled back for a while.
     Upgrade = "upgrade" in "versions",
-    /// Members are added, removed, replaced, promoted, rebuilt, reweighted and moved, and made to lead.
+    /// Members are added, removed, replaced, promoted, rebuilt, reweighted, moved and made leader.
     Change = "change" in "epochs",
     /// The group switches to another strategy, and back.
     Switch = "switch" in "epochs",
-    /// Members are added that do not vote.
+    /// Non-voting members are added.
     Observer = "observer" in "epochs",
-    /// A node's disk is emptied: it comes back with another incarnation.
+    /// A node's disk is erased, and the node returns with a new incarnation.
     LostDisk = "lost-disk" in "epochs",
-    /// A node's disk is replaced by an old copy of itself; its peers refuse it.
+    /// A node's disk is replaced by an old copy; its peers reject it.
     OldCopy = "old-copy" in "epochs",
-    /// A node's disk is replaced by a copy made moments before, while it ran, which has at least as many starts as its peers have seen.
-    /// They refuse it.
+    /// A node's disk is replaced by a recent copy, taken while it ran, whose start count is at least the one that its peers have seen. They
+    /// must still reject it.
     RecentCopy = "recent-copy" in "disk",
-    /// The newest segment of the log is gone while the node is down: it must refuse to start.
+    /// The newest log segment is deleted while the node is down. The node must refuse to start.
     LostSegment = "lost-segment" in "disk",
-    /// What the embedded engine holds is gone while the node is down: it must refuse to start.
+    /// The embedded engine's state is deleted while the node is down. The node must refuse to start.
     LostState = "lost-state" in "disk",
 }
 
 impl Fault {
-    /// The kinds that a comma-separated list of names and groups chooses; the unknown word if there is one. `all` and `none` are
-    /// words too.
+    /// Parses a comma-separated list of fault names and group names. `all` and `none` are also accepted.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first unknown name.
     pub fn parse(list: &str) -> Result<Vec<Fault>, String> {
         let mut out = Vec::new();
         for word in list.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "none") {
@@ -148,29 +151,29 @@ impl Fault {
         self.group() == "epochs"
     }
 
-    /// Whether it is drawn from a separate generator: with it disabled, a seed draws the same run as if it did not exist.
-    pub(crate) fn is_apart(self) -> bool {
+    /// Whether it is drawn from a separate generator, so that disabling it does not change the seed's other draws.
+    pub(crate) fn has_separate_rng(self) -> bool {
         let later = matches!(self, Fault::FlippedState | Fault::MixedVersions);
-        later || self.is_of_epochs() || self.is_lie() || self.is_alone() || self.is_of_files()
+        later || self.is_of_epochs() || self.is_silent_write_fault() || self.is_drawn_individually() || self.is_file_loss()
     }
 
-    /// Whether it is drawn by itself, whatever else is.
-    pub(crate) fn is_alone(self) -> bool {
+    /// Whether it has a generator to itself, independent of every other fault.
+    pub(crate) fn is_drawn_individually(self) -> bool {
         matches!(self, Fault::Suspend | Fault::Upgrade)
     }
 
-    /// Whether a byte changes on a disk while its node is down.
-    pub(crate) fn is_flip(self) -> bool {
+    /// Whether it corrupts a byte on disk while the node is down.
+    pub(crate) fn is_bit_flip(self) -> bool {
         matches!(self, Fault::FlippedByte | Fault::FlippedState)
     }
 
-    /// Whether files of a disk are gone, or those of an earlier moment.
-    pub(crate) fn is_of_files(self) -> bool {
+    /// Whether it deletes files of a disk, or replaces them by earlier versions.
+    pub(crate) fn is_file_loss(self) -> bool {
         matches!(self, Fault::RecentCopy | Fault::LostSegment | Fault::LostState)
     }
 
-    /// Whether a disk says that it wrote what it did not.
-    pub(crate) fn is_lie(self) -> bool {
+    /// Whether the disk reports success for a write that it did not perform correctly.
+    pub(crate) fn is_silent_write_fault(self) -> bool {
         matches!(self, Fault::LostWrite | Fault::MisdirectedWrite)
     }
 }
@@ -181,18 +184,18 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A fault with its time and place.
+/// One occurrence of a fault: its time span and the affected nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Episode {
     /// The kind of fault.
     pub fault: Fault,
-    /// From when on, since the start of the run.
+    /// The start, relative to the start of the run.
     pub start: Duration,
-    /// For how long.
+    /// The duration.
     pub lasts: Duration,
-    /// The nodes that it strikes; for partitions, one side.
+    /// The affected nodes; for a partition, one side.
     pub nodes: ReplicaSet,
-    /// How hard, from 1 to 100.
+    /// The severity, from 1 to 100.
     pub strength: u32,
 }
 
@@ -203,13 +206,13 @@ impl fmt::Display for Episode {
     }
 }
 
-/// Some machines are cut off from all others.
-pub(crate) fn apart(nodes: ReplicaSet) -> Episode {
+/// An episode that partitions these machines from all others.
+pub(crate) fn split_episode(nodes: ReplicaSet) -> Episode {
     Episode { fault: Fault::Split, start: Duration::ZERO, lasts: Duration::ZERO, nodes, strength: 0 }
 }
 
-/// Whether a disk is lost at the worst of moments.
-pub(crate) fn is_aimed(episode: &Episode) -> bool {
+/// Whether a disk loss is timed for the worst moment.
+pub(crate) fn is_targeted(episode: &Episode) -> bool {
     episode.strength > 50
 }
 

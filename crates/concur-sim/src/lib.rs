@@ -1,38 +1,37 @@
-//! The deterministic world: clock, network, disks, faults, clients, checkers.
+//! A deterministic simulator for consensus protocols: virtual time, network, disks, faults, clients and checkers.
 //!
-//! A seed is one run. [`Schedule::draw`] makes from it a system of 3 to 7 replicas, clients with at least 200 operations, and at
-//! least three kinds of [`Fault`] that strike while they work. [`run`] plays it in virtual time. It drives each
-//! [`concur_replica::Replica`] as the real node does, over the real log's codec on a disk in memory, and checks every promise:
+//! A seed determines one run. [`Schedule::draw`] derives from it a system of 3 to 7 replicas, clients with at least 200 operations, and at
+//! least three kinds of [`Fault`]. [`run`] executes the schedule in virtual time. It drives each [`concur_replica::Replica`] as the real
+//! node does, with the real log codec on an in-memory disk, and checks these invariants:
 //!
-//! - agreement, and one order of conflicting commands
-//! - nothing acknowledged is lost, and nothing is applied twice
-//! - linearizability, and refusals instead of wrong answers
-//! - what was durable never goes back; one leader a term
-//! - bounded queues; watches without gap, duplicate or reordering
-//! - progress once everything is healed
+//! - replicas agree, and apply conflicting commands in one order
+//! - no acknowledged write is lost, and no command is applied twice
+//! - histories are linearizable, and a replica rejects a request instead of answering it wrongly
+//! - durable state never regresses, and each term has at most one leader
+//! - queues are bounded, and watches have no gaps, duplicates or reordering
+//! - clients make progress once all faults are healed
 //!
-//! Meanwhile an operator changes the members and the strategy ([`Wish`]).
+//! Meanwhile a simulated operator changes the membership and the strategy ([`PlannedChange`]).
 //!
-//! Machines carry as many groups as [`Options::groups`] says, as a node carries namespaces. One log, one sync, one processor, one engine and
-//! one set of links serve a replica of each group. A group has its own members, operator, clients and checkers, and may use another strategy
-//! and another order than the others. Faults strike machines, and so every group on them. A disk is lost only while all groups can spare it.
-//! In most runs with several groups only one changes its members at a time; otherwise no disk could ever be spared.
+//! Each machine hosts [`Options::groups`] groups, as a node hosts namespaces. The groups share its log, syncs, CPU, engine and links. Each
+//! group has its own members, operator, clients and checkers, and may use its own strategy and ordering. Faults affect machines, and so
+//! every group on them. A disk is lost only while all groups can tolerate it. In most runs with several groups only one changes its
+//! membership at a time; otherwise no disk loss could ever be tolerated.
 //!
-//! [`sweep`](sweep()) runs many seeds on all cores and reports what they covered. [`shrink`](shrink()) makes a failing run smaller.
-//! [`latency`] measures commit latencies, which must equal closed forms. [`check_strategy!`] combines all this with small worlds of
-//! a protocol alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
+//! [`sweep`](sweep()) runs many seeds on all cores and reports their coverage. [`shrink`](shrink()) minimises a failing run. [`latency`]
+//! measures commit latencies, which must equal closed forms. [`check_strategy!`] combines these with simulations of the protocol cores
+//! alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
 //! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
 //!
-//! `schedule` (drawn from the seed) and `fault` say what happens; `world` is the state of a run, with its queue. `nodes` (which drive the
-//! replicas), `faults`, `operator`, `clients` and `checkers` work on that state. `run` takes one event after the other off the queue.
+//! Internally, `schedule` and `fault` describe a run, and `world` holds its state and event queue. `nodes` (which drives the replicas),
+//! `injection`, `operator`, `clients` and `checkers` act on that state. `run` is the event loop.
 //!
-//! The same seed gives the same bytes on any machine: nothing here iterates a hash map, reads a clock or shares anything between
-//! runs.
+//! A seed gives the same trace on any machine: a run never iterates a hash map, reads a real clock or shares state with another run.
 //!
-//! What is not here: sockets, real time, and details of the real engine (here its commits are atomic and take time). That the engine notices
-//! damage when it opens is assumed here and tested there. A program of another version is a node that cannot read this version's messages,
-//! and whose messages this version cannot read. Groups exist from the beginning to the end of a run.
+//! Sockets, real time and the real engine's internals are not simulated. The simulated engine commits atomically after a delay, and is
+//! assumed to detect corruption when it opens; the real engine's tests cover that. An incompatible version is modelled as a node whose
+//! messages cannot be read in either direction. Groups exist for the whole run.
 
 mod check;
 mod checkers;
@@ -40,8 +39,7 @@ mod clients;
 mod coverage;
 pub mod examination;
 mod fault;
-mod faults;
-mod guard;
+mod injection;
 pub mod latency;
 pub mod literature;
 pub mod load;
@@ -49,6 +47,7 @@ mod nodes;
 mod observation;
 mod operator;
 mod outcome;
+mod panic_guard;
 mod plan;
 mod recording;
 mod report;
@@ -68,12 +67,12 @@ pub use coverage::Coverage;
 pub use fault::{Episode, Fault};
 pub use observation::{MachineStatus, Observation, ObservationKind, ReplicaView};
 pub use outcome::{Outcome, Verdict};
-pub use plan::{Asked, Kind, Wish};
+pub use plan::{ChangeKind, ChangeRecipient, PlannedChange};
 pub use recording::{RecordedOutcome, record};
 pub use report::Report;
 pub use run::{run, run_traced};
-pub use schedule::{Act, Client, Group, Network, Operation, Options, Schedule, Tuning};
+pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Schedule, Tuning};
 pub use script::ScriptedRun;
-pub use shrink::{Shrunk, shrink};
-pub use sweep::{Failure, Progress, Sweep, Sweeping, sweep};
+pub use shrink::{ShrinkResult, shrink};
+pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};
 pub use world::trace::Trace;

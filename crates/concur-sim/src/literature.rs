@@ -1,57 +1,57 @@
 //! Compares each protocol's write latency by site with its closed form and with published results.
 //!
-//! *Alone* is the median of a client's writes without conflicts; without jitter it equals the closed form. *Contended* are medians of a
-//! loop of writes of all sites to one key: until the client's replica knows of the decision, which papers call commit, and until the
-//! answer, which follows once the write is applied. The papers measured on real machines, which take time as well, over distances that
-//! change.
+//! The *uncontended* latency is the median of a client's writes without conflicts; without jitter it equals the closed form. The
+//! *contended* latencies are medians while all sites write one key in a loop: until the client's replica learns of the decision, which
+//! papers call commit, and until the reply, which follows once the write is applied. The papers measured real machines, with processing
+//! time and varying round trips.
 
-use crate::latency::{Topology, Waited, alone, contend, measure, quorums};
+use crate::latency::{Topology, WriteLatencies, measure, measure_contended, measure_uncontended, quorums};
 use concur_core::Strategy;
 use std::time::Duration;
 
 /// The papers' results for each published table of round trips, by the table's name.
-pub const PRINTED: &[(&str, &str)] = &[
+pub const PUBLISHED_RESULTS: &[(&str, &str)] = &[
     ("sosp13-3", include_str!("../topologies/sosp13-3.published.csv")),
     ("sosp13-5", include_str!("../topologies/sosp13-5.published.csv")),
 ];
 
-/// A line of a paper's table.
+/// A row of a paper's results.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Printed {
+pub struct PublishedLatency {
     /// The protocol's name.
     pub strategy: String,
-    /// The site that led, if one did.
+    /// The leader's site, if there was a leader.
     pub leader: Option<String>,
     /// The site of the client.
     pub site: String,
-    /// Without conflicts.
+    /// The latency without conflicts.
     pub alone: Option<Duration>,
-    /// Where every command conflicts.
+    /// The latency when every command conflicts.
     pub contended: Option<Duration>,
 }
 
-/// What a write of one protocol takes at one site.
+/// The write latencies of one protocol at one site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     /// The protocol.
     pub strategy: &'static str,
-    /// The site that leads, where one does.
+    /// The leader's site, if the protocol has a leader.
     pub leader: Option<String>,
     /// The site of the client.
     pub site: String,
-    /// Until the answer, with nothing in its way: the median over writes and seeds.
+    /// The uncontended latency until the reply: the median over writes and seeds.
     pub alone: Duration,
     /// The closed form of `alone`.
     pub closed_form: Duration,
-    /// Until the commit, where all sites write one key in a loop: the median over writes and seeds.
+    /// The commit latency while all sites write one key in a loop: the median over writes and seeds.
     pub committed: Duration,
-    /// Until the answer, in the same loop.
+    /// The latency until the reply, in the same loop.
     pub answered: Duration,
     /// The published result.
-    pub printed: Option<Printed>,
+    pub printed: Option<PublishedLatency>,
 }
 
-/// A cell that is further from the published result than [`tolerance`] allows, and why.
+/// A measurement that deviates from the published result by more than [`tolerance`], with the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exception {
     /// The table's name.
@@ -60,106 +60,109 @@ pub struct Exception {
     pub strategy: &'static str,
     /// The site of the client.
     pub site: &'static str,
-    /// Whether it is the cell with conflicts.
+    /// Whether it is the contended measurement.
     pub contended: bool,
-    /// What explains it.
+    /// The reason for the deviation.
     pub why: &'static str,
 }
 
-/// Every cell that is further from the published result than [`tolerance`] allows.
+/// Every measurement that deviates from the published result by more than [`tolerance`].
 pub fn exceptions() -> Vec<Exception> {
     let lines = include_str!("../topologies/exceptions.csv").lines().filter(|line| !line.starts_with('#')).skip(1);
     let exception = |line: &'static str| {
         let mut cells = line.splitn(5, ',');
         let mut next = || cells.next();
-        let (topology, strategy, site, cell, why) = (next()?, next()?, next()?, next()?, next()?);
-        Some(Exception { topology, strategy, site, contended: cell == "contended", why })
+        let (topology, strategy, site, cell, reason) = (next()?, next()?, next()?, next()?, next()?);
+        Some(Exception { topology, strategy, site, contended: cell == "contended", why: reason })
     };
     lines.filter_map(exception).collect()
 }
 
-/// How many writes a client does alone with each seed.
-const ALONE: usize = 5;
-/// How many writes each site does in the loop.
-const WRITES: usize = 41;
+/// The number of uncontended writes per client and seed.
+const UNCONTENDED_WRITES: usize = 5;
+/// The number of writes per site in the contended loop.
+const CONTENDED_WRITES: usize = 41;
 /// How many seeds are measured.
 const SEEDS: usize = 3;
-/// How many seeds are searched for those in which the right site leads.
+/// The most seeds that are tried to find those in which the required site leads.
 const SEEDS_MAX: u64 = 2_000;
 
-/// How far a measurement may be from the published result, as a percentage of that: where some distances were inferred from a paper's
-/// pictures, as the one with five sites, more than where all were printed.
+/// The allowed deviation from a published result, in percent. It is larger for the five-site topology, where some round trips were inferred
+/// from the paper's figures.
 pub fn tolerance(topology: &Topology) -> u32 {
     if topology.sites.len() == 3 { 5 } else { 10 }
 }
 
 impl Line {
-    /// What was measured beside the published result: without conflicts, or with.
-    pub fn beside(&self, contended: bool) -> Option<(Duration, Duration)> {
+    /// The measured and the published latency, with or without conflicts.
+    pub fn measured_and_published(&self, contended: bool) -> Option<(Duration, Duration)> {
         let printed = self.printed.as_ref()?;
         if contended { Some((self.committed, printed.contended?)) } else { Some((self.alone, printed.alone?)) }
     }
 }
 
 /// The published results for the table of this name.
-pub fn printed(name: &str) -> Vec<Printed> {
-    let csv = PRINTED.iter().find(|(known, _)| *known == name).map_or("", |(_, csv)| csv);
+pub fn printed(name: &str) -> Vec<PublishedLatency> {
+    let csv = PUBLISHED_RESULTS.iter().find(|(known, _)| *known == name).map_or("", |(_, csv)| csv);
     let lines = csv.lines().filter(|line| !line.starts_with('#')).skip(1);
-    lines.filter_map(line).collect()
+    lines.filter_map(parse_line).collect()
 }
 
-fn line(text: &str) -> Option<Printed> {
+fn parse_line(text: &str) -> Option<PublishedLatency> {
     let mut cells = text.split(',').map(str::trim);
     let mut next = || cells.next().map(str::to_owned);
     let (strategy, leader, site) = (next()?, next()?, next()?);
     let mut millis = || next()?.parse().ok().map(Duration::from_millis);
-    Some(Printed { strategy, leader: Some(leader).filter(|name| !name.is_empty()), site, alone: millis(), contended: millis() })
+    Some(PublishedLatency { strategy, leader: Some(leader).filter(|name| !name.is_empty()), site, alone: millis(), contended: millis() })
 }
 
 /// Measures a protocol at every site. The leader is the paper's, or else the site that serves all sites best; if that site leads in no
 /// seed, it is the leader of the first seed.
-pub fn compare(strategy: Strategy, topology: &Topology, printed: &[Printed]) -> Vec<Line> {
+pub fn compare(strategy: Strategy, topology: &Topology, printed: &[PublishedLatency]) -> Vec<Line> {
     let traits = strategy.traits;
     let quorums = quorums(&strategy, topology);
-    let of_it: Vec<&Printed> = printed.iter().filter(|line| line.strategy == traits.name).collect();
-    let named = of_it.iter().find_map(|line| topology.sites.iter().position(|site| Some(site) == line.leader.as_ref()));
-    let all = topology.sites.len();
-    let sum = |leader: &usize| (0..all).map(|site| traits.delay.most(&quorums, &topology.rtt, *leader, site)).sum::<Duration>();
-    let leader = named.or((0..all).min_by_key(sum)).unwrap_or(0);
+    let own_results: Vec<&PublishedLatency> = printed.iter().filter(|line| line.strategy == traits.name).collect();
+    let published_leader = own_results.iter().find_map(|line| topology.sites.iter().position(|site| Some(site) == line.leader.as_ref()));
+    let site_count = topology.sites.len();
+    let sum =
+        |leader: &usize| (0..site_count).map(|site| traits.delay.max_latency(&quorums, &topology.rtt, *leader, site)).sum::<Duration>();
+    let leader = published_leader.or((0..site_count).min_by_key(sum)).unwrap_or(0);
     let mut seeds: Vec<u64> = seeds_led_by(strategy, topology, leader).take(SEEDS).collect();
     let mut leader = leader;
     if seeds.is_empty() {
         seeds.push(0);
         leader = measure(strategy, topology, &[leader], false, 0).leader.map_or(leader, |id| usize::from(id.0));
     }
-    let contended: Vec<Vec<Waited>> = seeds.iter().map(|&seed| contend(strategy, topology, WRITES, seed).1).collect();
-    let of_site = |site: usize| {
-        let alone: Vec<Waited> = seeds.iter().map(|&seed| alone(strategy, topology, site, ALONE, seed).1).collect();
+    let contended: Vec<Vec<WriteLatencies>> =
+        seeds.iter().map(|&seed| measure_contended(strategy, topology, CONTENDED_WRITES, seed).1).collect();
+    let site_line = |site: usize| {
+        let alone: Vec<WriteLatencies> =
+            seeds.iter().map(|&seed| measure_uncontended(strategy, topology, site, UNCONTENDED_WRITES, seed).1).collect();
         Line {
             strategy: traits.name,
             leader: traits.has_leader.then(|| topology.sites[leader].clone()),
             site: topology.sites[site].clone(),
-            alone: median(alone.iter().map(|waited| &waited.answered)),
+            alone: median(alone.iter().map(|latencies| &latencies.answered)),
             closed_form: topology.lone(traits.delay, &quorums, leader, site),
-            committed: median(contended.iter().map(|of_seed| &of_seed[site].committed)),
-            answered: median(contended.iter().map(|of_seed| &of_seed[site].answered)),
-            printed: of_it.iter().find(|line| line.site == topology.sites[site]).map(|&line| line.clone()),
+            committed: median(contended.iter().map(|seed_results| &seed_results[site].committed)),
+            answered: median(contended.iter().map(|seed_results| &seed_results[site].answered)),
+            printed: own_results.iter().find(|line| line.site == topology.sites[site]).map(|&line| line.clone()),
         }
     };
-    (0..all).map(of_site).collect()
+    (0..site_count).map(site_line).collect()
 }
 
-fn median<'a>(waited: impl Iterator<Item = &'a Vec<Duration>>) -> Duration {
-    let mut all: Vec<Duration> = waited.flatten().copied().collect();
-    all.sort_unstable();
-    all[all.len() / 2]
+fn median<'a>(latencies: impl Iterator<Item = &'a Vec<Duration>>) -> Duration {
+    let mut site_count: Vec<Duration> = latencies.flatten().copied().collect();
+    site_count.sort_unstable();
+    site_count[site_count.len() / 2]
 }
 
-/// Seeds in which this site leads; all if nobody does.
+/// The seeds in which this site leads; all seeds for a leaderless protocol.
 fn seeds_led_by(strategy: Strategy, topology: &Topology, leader: usize) -> impl Iterator<Item = u64> {
-    let led = move |seed: &u64| {
+    let has_leader_at_site = move |seed: &u64| {
         let measured = || measure(strategy, topology, &[leader], false, *seed);
         !strategy.traits.has_leader || measured().leader.is_some_and(|id| usize::from(id.0) == leader)
     };
-    (0..SEEDS_MAX).filter(led)
+    (0..SEEDS_MAX).filter(has_leader_at_site)
 }

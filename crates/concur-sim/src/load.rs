@@ -1,12 +1,12 @@
-//! A system under a measured load: what strategies, placements, quorums and leaders cost the clients of a given workload.
+//! A performance simulator: it measures the latency and throughput of a workload under a given strategy, placement, quorums and leader.
 //!
-//! [`run`] drives the real replicas over the real log's codec, in virtual time, and measures what every client waits. Replicas and clients
-//! are at *places*, between which a [`Load`] gives the round trips. Besides distance, a [`Cost`] says what work takes:
+//! [`run`] drives the real replicas with the real log codec in virtual time, and measures every client's latency. Replicas and clients are
+//! located at *places*, and a [`Load`] gives the round trips between them. A [`Cost`] adds processing time:
 //!
-//! - A replica has one thread. A step of it handles everything that came meanwhile, takes what that costs, and then its output leaves. So
-//!   batches form by themselves, and a busy replica saturates.
-//! - A replica waits for its disk, which does one sync at a time. What comes meanwhile is the next batch.
-//! - A network card sends one message after the other.
+//! - A replica has one thread. Each step handles all input that arrived since the last one, takes the corresponding CPU time, and then
+//!   releases its output. Batches therefore form naturally, and a busy replica saturates.
+//! - A replica waits for its disk, which performs one sync at a time. Input that arrives meanwhile forms the next batch.
+//! - A network card sends one message at a time.
 //!
 //! ```
 //! use concur_sim::load::{Load, run};
@@ -23,24 +23,28 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Nothing is checked here: that the answers are right is the work of [`sweep`](crate::sweep()), which runs the same replicas under faults.
-//! Members never change, links lose nothing unless a [`Trouble`] cuts them, and the engine takes no time.
+//! This module does not check correctness; [`sweep`](crate::sweep()) does that, with the same replicas under faults. The membership is
+//! fixed, links lose nothing unless a [`LoadFault`] cuts them, and the engine takes no time.
 
-mod check;
 mod clients;
-mod fitted;
+mod fitted_cost;
 mod machine;
 mod model;
 mod node;
 mod requests;
+mod simulation;
 mod steps;
 mod store;
-mod system;
+mod validation;
 
-pub use fitted::{Bench, FittedCost};
-pub use model::{Answer, Clients, Cost, Keys, Load, LoadError, Measured, REPLICAS_MAX, Sent, Trouble};
+pub use fitted_cost::{Bench, FittedCost};
+pub use model::{Answer, Clients, Cost, Keys, Load, LoadError, LoadFault, LoadResult, MessageRecord, REPLICAS_MAX};
 
-/// Runs a load. An error says why it is invalid.
-pub fn run(load: &Load) -> Result<Measured, LoadError> {
-    system::System::new(load)?.run()
+/// Simulates a load.
+///
+/// # Errors
+///
+/// Fails if the load is invalid, or if operations take no time at all, so that virtual time cannot advance.
+pub fn run(load: &Load) -> Result<LoadResult, LoadError> {
+    simulation::Simulation::new(load)?.run()
 }

@@ -1,33 +1,33 @@
-//! Drives a simulated node like a real one: this file starts and stops its process, and the submodules run it. One process drives the
-//! replicas of all groups on one log, which is the real one, over a disk in memory; only time is simulated.
+//! Drives a simulated node like a real one. This file starts and stops its process, and the submodules run it. One process drives the
+//! replicas of all groups on one log. The log is the real implementation, on an in-memory disk; only time is simulated.
 
 mod disk;
 mod messages;
 mod requests;
 mod step;
 
+use crate::checkers::instrumented_store::InstrumentedStore;
 use crate::checkers::ledger::Violation;
-use crate::checkers::witness::Witness;
 use crate::fault::Fault;
-use crate::outcome::Kept;
-use crate::plan::Kind;
+use crate::outcome::RetentionSample;
+use crate::plan::ChangeKind;
 use crate::schedule::Group;
 use crate::world::World;
-use crate::world::events::Thing;
-use crate::world::local::Running;
+use crate::world::engine_state::EngineState;
+use crate::world::events::Event;
+use crate::world::local_group::RunningReplica;
 use crate::world::node::Process;
-use crate::world::roster::{Roster, name_of};
-use crate::world::stored::Stored;
+use crate::world::roster::{Roster, machine_name};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, GroupId, Ordering, ReplicaId, Rng, Time};
 use concur_kv::Ordering as Order;
-use concur_replica::{Output, Recovered, Replica, Settings, own_entries};
+use concur_replica::{Output, RecoveredState, Replica, Settings, read_replica_entries};
 use concur_store::log::{Log, LogError, LogIdentity, LogOptions, MemDisk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// So much of a checkpoint is written at once: most take several writes.
+/// The bytes of a checkpoint that are written at once, small enough that most checkpoints take several writes.
 pub(crate) const CHECKPOINT_STEP_BYTES: usize = 4096;
 
 impl World<'_> {
@@ -37,126 +37,127 @@ impl World<'_> {
         let origin = Time(self.rng.below(1 << 40));
         let node = &mut self.nodes[index];
         let Some(mut disk) = node.disk.take() else { return Ok(()) };
-        if node.flipped == Some(Fault::FlippedState) {
+        if node.corruption == Some(Fault::FlippedState) {
             // The real engine verifies all its checksums when it opens. Its own tests show that it detects damage.
-            return self.refuse_disk(index, "the state is damaged");
+            return self.handle_rejected_disk(index, "the stored state is corrupt");
         }
-        if node.flipped == Some(Fault::LostState) {
+        if node.corruption == Some(Fault::LostState) {
             // A real node notices the loss from its data directory or from a truncated log. Both have their own tests.
-            return self.refuse_disk(index, "the state is gone");
+            return self.handle_rejected_disk(index, "the stored state is missing");
         }
-        node.keep_honest(&mut disk);
-        // The operator never starts a program below the feature level of a group.
-        let raised = self.groups.iter().map(|group| group.roster.newest().level).max();
-        node.level = node.level.max(raised.unwrap_or_default());
+        node.undo_undetectable_fault(&mut disk);
+        // The operator never starts a release below a group's feature level.
+        let group_level = self.groups.iter().map(|group| group.roster.latest().level).max();
+        node.level = node.level.max(group_level.unwrap_or_default());
         node.boot += 1;
-        node.life.run += 1;
+        node.disk_run.run += 1;
         node.clock.restart(now, origin);
-        // A machine that is started anew does not wake up with the time at which it was suspended.
+        // A restarted machine does not resume the clock of an earlier suspension.
         node.suspended = None;
         let identity = LogIdentity { cluster: 1, node: index as u64 };
         let segment_bytes = self.schedule.tuning.segment_bytes;
-        let salt = world_seed ^ (node.life.incarnation - 1);
-        let must_exist = node.life.run > 1 && node.attested > 0;
+        let salt = world_seed ^ (node.disk_run.incarnation - 1);
+        let must_exist = node.disk_run.run > 1 && node.attested > 0;
         let options = LogOptions { identity, segment_bytes, spares: 1, salt, checkpoint_step_bytes: CHECKPOINT_STEP_BYTES, must_exist };
         let backup = node.disk_full.then(|| disk.clone());
         let (log, recovered) = match Log::open(disk, options) {
             Ok(opened) => opened,
-            Err(LogError::Full { .. } | LogError::Failed { .. }) if backup.is_some() => {
+            Err(LogError::Full { .. } | LogError::Io { .. }) if backup.is_some() => {
                 node.disk = backup;
-                self.after(Duration::from_millis(20), Thing::Restart { node: index });
+                self.schedule_after(Duration::from_millis(20), Event::Restart { node: index });
                 return Ok(());
             }
-            Err(error) => return self.refuse_disk(index, &error.to_string()),
+            Err(error) => return self.handle_rejected_disk(index, &error.to_string()),
         };
-        if recovered.end.0 < node.synced && !node.shunned {
+        if recovered.end.0 < node.synced && !node.has_old_disk {
             let (synced, end) = (node.synced, recovered.end.0);
-            return Err(Violation::new("durability", format!("the log of r{index} was durable up to {synced} and ends at {end}")));
+            return Err(Violation::new("durability", format!("the log of r{index} was durable up to {synced} but ends at {end}")));
         }
-        (node.attested, node.synced, node.lie) = (recovered.end.0, log.synced().0, None);
+        (node.attested, node.synced, node.silent_fault) = (recovered.end.0, log.synced().0, None);
         node.log_end = recovered.end.0;
-        if let Some(torn) = recovered.torn {
-            self.met.insert(if torn.frames_beyond > 0 { "hole before the torn tail at restart" } else { "torn tail at restart" });
+        if let Some(torn) = recovered.torn_tail {
+            self.covered.insert(if torn.later_frames > 0 { "hole before the torn tail at restart" } else { "torn tail at restart" });
         }
-        if !recovered.fresh {
-            let empty = |group: usize| recovered.groups.get(&id_of(group)).is_none_or(Vec::is_empty);
-            let words = |group| if empty(group) { "restarted without records" } else { "restarted from records" };
-            self.met.extend((0..self.groups.len()).filter(|&group| self.nodes[index].locals[group].may_start).map(words));
+        if !recovered.is_new {
+            let has_no_records = |group: usize| recovered.groups.get(&group_id(group)).is_none_or(Vec::is_empty);
+            let coverage_name = |group| if has_no_records(group) { "restarted without records" } else { "restarted from records" };
+            self.covered.extend((0..self.groups.len()).filter(|&group| self.nodes[index].groups[group].may_start).map(coverage_name));
         }
         self.start_replicas(index, log, recovered.groups)
     }
 
-    /// The replicas of all groups that the machine is in come up from what is durable of them.
+    /// Recovers the replicas of all the machine's groups from their durable state.
     fn start_replicas(&mut self, index: usize, log: Log<MemDisk>, mut records: BTreeMap<GroupId, Vec<Bytes>>) -> Result<(), Violation> {
         // Earlier records count too, so that a node that restarts often still reaches a checkpoint.
-        let checkpoint_at = log.oldest_need().map_or(log.written(), |(_, at)| at).0;
+        let checkpoint_at = log.oldest_retained().map_or(log.written(), |(_, at)| at).0;
         let mut process = Process::new(log, self.groups.len(), self.now, self.nodes[index].clock.read(self.now));
-        let mut outs = Vec::new();
+        let mut outputs = Vec::new();
         for group in 0..self.groups.len() {
             let mut out = Output::default();
-            let records = records.remove(&id_of(group)).unwrap_or_default();
-            match self.recover(group, index, records, checkpoint_at, &mut out) {
+            let records = records.remove(&group_id(group)).unwrap_or_default();
+            match self.recover_replica(group, index, records, checkpoint_at, &mut out) {
                 Ok(None) => continue,
                 Ok(running) => process.replicas[group] = running,
-                Err(why) => return self.refuse_disk(index, &why.to_string()),
+                Err(reason) => return self.handle_rejected_disk(index, &reason.to_string()),
             }
-            outs.push((group, out));
+            outputs.push((group, out));
         }
         let persisted = process.running().try_for_each(|(group, running)| self.check_persisted(group, index, running));
         self.nodes[index].process = Some(Box::new(process));
-        let life = self.nodes[index].life;
-        self.note_world(index, || format!("starts, the {}. time in life {} of its disk", life.run, life.incarnation));
+        let disk_run = self.nodes[index].disk_run;
+        self.trace_note(index, || format!("starts run {} of disk incarnation {}", disk_run.run, disk_run.incarnation));
         persisted?;
-        for (group, mut out) in outs {
-            let performed = self.perform(group, index, &mut out).and_then(|()| self.check_chains(group, index));
-            performed.map_err(|violation| self.named(group, violation))?;
+        for (group, mut out) in outputs {
+            let performed = self.perform_output(group, index, &mut out).and_then(|()| self.check_chains(group, index));
+            performed.map_err(|violation| self.tag_group(group, violation))?;
         }
-        self.end_turn(index)
+        self.finish_step(index)
     }
 
     /// Starts a group's replica in a process that already runs other groups.
-    pub(crate) fn start_beside(&mut self, group: usize, index: usize) -> Result<(), Violation> {
+    pub(crate) fn start_additional_replica(&mut self, group: usize, index: usize) -> Result<(), Violation> {
         let Some(process) = &self.nodes[index].process else { return Ok(()) };
         let (written, mut out) = (process.log.written().0, Output::default());
-        let running = match self.recover(group, index, Vec::new(), written, &mut out) {
+        let running = match self.recover_replica(group, index, Vec::new(), written, &mut out) {
             Ok(running) => running.expect("the machine is in the group"),
-            Err(why) => return Err(Violation::new("damage", format!("r{index} cannot begin in another group: {why}"))),
+            Err(reason) => return Err(Violation::new("damage", format!("r{index} cannot start in an additional group: {reason}"))),
         };
-        self.nodes[index].process.as_mut().expect("it runs").replicas[group] = Some(running);
-        self.met.insert("a group came to a machine that ran for others");
-        self.perform(group, index, &mut out)?;
-        self.end_turn(index)
+        self.nodes[index].process.as_mut().expect("the process is running").replicas[group] = Some(running);
+        self.covered.insert("a group came to a machine that ran for others");
+        self.perform_output(group, index, &mut out)?;
+        self.finish_step(index)
     }
 
-    /// A group's replica from what is durable of it; `None` if the machine is not to run one.
-    fn recover(
+    /// Recovers a group's replica from its durable state; `None` if the machine should not run one.
+    fn recover_replica(
         &mut self,
         group: usize,
         index: usize,
         records: Vec<Bytes>,
         checkpoint_at: u64,
         out: &mut Output,
-    ) -> Result<Option<Running>, Corrupt> {
+    ) -> Result<Option<RunningReplica>, Corrupt> {
         let records_bytes = records.iter().map(|record| record.len() as u64 + 64).sum();
-        let Some(settings) = self.settings(group, index) else { return Ok(None) };
-        let drawn = &self.groups[group].drawn;
-        let machine = Witness::new(drawn.ordering, drawn.keys, self.schedule.reports_everything());
+        let Some(settings) = self.replica_settings(group, index) else { return Ok(None) };
+        let spec = &self.groups[group].spec;
+        let machine = InstrumentedStore::new(spec.ordering, spec.keys, self.schedule.reports_everything());
         let node = &self.nodes[index];
-        let image = &node.locals[group].image;
+        let entries = &node.groups[group].stored_state;
         let stored =
-            self.schedule.cache_bytes_max().map(|bytes_max| Stored::new(image.clone(), node.locals[group].index.clone(), bytes_max));
-        let image = match &stored {
-            Some(stored) => own_entries(stored.as_ref())?,
-            None => image.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+            self.schedule.cache_bytes_max().map(|bytes_max| EngineState::new(entries.clone(), node.groups[group].index.clone(), bytes_max));
+        let entries = match &stored {
+            Some(stored) => read_replica_entries(stored.as_ref())?,
+            None => entries.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
         };
         let (local, wall_ms) = (node.clock.read(self.now), self.wall_ms(index));
         let rng = Rng::new(self.rng.next_u64());
         let from = stored.clone().map(|stored| stored as _);
-        let replica = Replica::start_from(settings, Recovered { records, image }, from, machine, local, wall_ms, rng, out)?;
+        let replica =
+            Replica::start_from(settings, RecoveredState { records, state_entries: entries }, from, machine, local, wall_ms, rng, out)?;
         if replica.machine().kv().started_from_index() == Ok(true) {
-            self.met.insert("restarted from the stored index");
+            self.covered.insert("restarted from the stored index");
         }
-        Ok(Some(Running::new(replica, stored, records_bytes, checkpoint_at)))
+        Ok(Some(RunningReplica::new(replica, stored, records_bytes, checkpoint_at)))
     }
 
     /// Checks that a replica's state matches the applied history.
@@ -165,26 +166,26 @@ impl World<'_> {
         self.groups[group].ledger.check_chains(ReplicaId(index as u8), running.replica.machine().chains())
     }
 
-    /// Checks that neither the durable epoch nor the ballot within it went back.
-    fn check_persisted(&self, group: usize, index: usize, running: &Running) -> Result<(), Violation> {
+    /// Checks that neither the durable epoch nor the ballot within it has regressed.
+    fn check_persisted(&self, group: usize, index: usize, running: &RunningReplica) -> Result<(), Violation> {
         let node = &self.nodes[index];
-        let floor = node.locals[group].ballot;
+        let floor = node.groups[group].ballot;
         let status = running.replica.status();
         let (epoch, ballot) = (status.configuration.epoch, status.protocol.ballot);
-        let votes = running.replica.settings().strategy.traits.one_ballot && status.role == "voter";
-        let fell = epoch < floor.0 || (epoch == floor.0 && votes && ballot < floor.1);
-        if node.shunned || !fell {
+        let has_ballot = running.replica.settings().strategy.traits.one_ballot && status.role == "voter";
+        let regressed = epoch < floor.0 || (epoch == floor.0 && has_ballot && ballot < floor.1);
+        if node.has_old_disk || !regressed {
             return Ok(());
         }
-        Err(Violation::new("persistence", format!("r{index} had made {floor:?} durable and restarts at {ballot} of {epoch:?}")))
+        Err(Violation::new("persistence", format!("r{index} had persisted {floor:?} but restarts at ballot {ballot} of {epoch:?}")))
     }
 
-    fn refuse_disk(&mut self, index: usize, why: &str) -> Result<(), Violation> {
+    fn handle_rejected_disk(&mut self, index: usize, reason: &str) -> Result<(), Violation> {
         let node = &self.nodes[index];
-        if !(node.flipped.is_some() || node.lie.is_some()) {
-            return Err(Violation::new("damage", format!("r{index} refuses a disk that nobody hurt: {why}")));
+        if !(node.corruption.is_some() || node.silent_fault.is_some()) {
+            return Err(Violation::new("damage", format!("r{index} rejects a disk that no fault damaged: {reason}")));
         }
-        self.met.insert(match node.flipped.or(node.lie.map(|lie| lie.fault)) {
+        self.covered.insert(match node.corruption.or(node.silent_fault.map(|silent_fault| silent_fault.fault)) {
             Some(Fault::LostWrite) => "lost write refused at restart",
             Some(Fault::MisdirectedWrite) => "misdirected write refused at restart",
             Some(Fault::FlippedState) => "damaged state refused at restart",
@@ -193,30 +194,30 @@ impl World<'_> {
             _ => "damage refused at restart",
         });
         self.nodes[index].damaged = true;
-        self.note_world(index, || format!("refuses to start: {why}"));
+        self.trace_note(index, || format!("refuses to start: {reason}"));
         if self.schedule.operated {
-            self.plan_rebirth(index);
+            self.plan_disk_replacement(index);
         }
         Ok(())
     }
 
-    /// How a group's replica is set up; `None` if the machine is not in that group.
-    fn settings(&mut self, group: usize, index: usize) -> Option<Settings> {
+    /// The settings of a group's replica; `None` if the machine is not in that group.
+    fn replica_settings(&mut self, group: usize, index: usize) -> Option<Settings> {
         let Self { schedule, nodes, groups, .. } = &mut *self;
         let (roster, node) = (&groups[group].roster, &mut nodes[index]);
-        let local = &mut node.locals[group];
+        let local = &mut node.groups[group];
         let id = local.id.filter(|_| local.may_start)?;
-        if local.joins && local.image.is_empty() {
-            // The operator who starts it knows the membership.
-            local.home = roster.newest_with(id)?.clone();
+        if local.joins && local.stored_state.is_empty() {
+            // The operator who starts the node knows the current membership.
+            local.initial_config = roster.latest_with(id)?.clone();
         }
-        let (tuning, home) = (&schedule.tuning, local.home.clone());
-        let strategy = roster.strategy(&home.strategy);
+        let (tuning, initial_config) = (&schedule.tuning, local.initial_config.clone());
+        let strategy = roster.strategy(&initial_config.strategy);
         let config = Config {
-            group: id_of(group),
-            epoch: home.epoch,
+            group: group_id(group),
+            epoch: initial_config.epoch,
             me: id,
-            quorums: home.quorums(&strategy),
+            quorums: initial_config.quorums(&strategy),
             heartbeat: tuning.heartbeat,
             election: tuning.election,
             window_max: tuning.window_max,
@@ -224,13 +225,13 @@ impl World<'_> {
             retained_bytes_max: tuning.retained_bytes_max,
         };
         // A copy of a disk must not reuse the ids that the original issued.
-        let run = if node.shunned { 1 << 31 | node.boot } else { node.life.run };
-        let boot = BootCount(node.life.incarnation << 32 | run);
+        let run = if node.has_old_disk { 1 << 31 | node.boot } else { node.disk_run.run };
+        let boot = BootCount(node.disk_run.incarnation << 32 | run);
         let mut settings = Settings::new(Arc::new(config), strategy, boot);
-        settings.order = order(&groups[group].drawn);
-        settings.configuration = home;
-        settings.incarnation = node.life.incarnation;
-        settings.joins = node.locals[group].joins;
+        settings.order = replica_ordering(&groups[group].spec);
+        settings.configuration = initial_config;
+        settings.incarnation = node.disk_run.incarnation;
+        settings.joined_existing = node.groups[group].joins;
         settings.strategies = schedule.strategies;
         settings.volume = tuning.volume;
         settings.batches_in_flight_max = tuning.batches_in_flight_max;
@@ -238,12 +239,12 @@ impl World<'_> {
         settings.batch_commands_max = tuning.batch_commands_max;
         settings.transfer_bytes_max = tuning.transfer_bytes_max;
         settings.feed_bytes_max = tuning.feed_bytes_max;
-        settings.close_instances_max = tuning.close_instances_max;
+        settings.caught_up_lag_max = tuning.close_instances_max;
         settings.absence_max = tuning.absence_max;
         settings.session_ttl = tuning.session_ttl;
-        settings.lead = tuning.lead.iter().map(|&machine| name_of(machine)).collect();
-        settings.lead_calm = tuning.lead_calm;
-        settings.votes_first = schedule.votes_first();
+        settings.preferred_leaders = tuning.lead.iter().map(|&machine| machine_name(machine)).collect();
+        settings.leader_hold_down = tuning.lead_calm;
+        settings.ack_before_apply = schedule.votes_first();
         settings.bundle_commands_min = schedule.bundle_commands_min();
         settings.level = node.level;
         settings.record_executions = true;
@@ -258,33 +259,33 @@ impl World<'_> {
         self.nodes[node].boot == boot && self.nodes[node].process.is_some()
     }
 
-    /// A disk error kills the process; it restarts a little later.
-    pub(crate) fn die(&mut self, index: usize, why: &str) {
-        self.note_world(index, || format!("stops: {why}"));
+    /// Ends the process after a disk error, and schedules its restart.
+    pub(crate) fn stop_on_disk_error(&mut self, index: usize, reason: &str) {
+        self.trace_note(index, || format!("stops: {reason}"));
         self.stop_process(index);
         if let Some(disk) = &mut self.nodes[index].disk {
             disk.restart();
         }
         let later = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64));
-        self.after(later, Thing::Restart { node: index });
+        self.schedule_after(later, Event::Restart { node: index });
     }
 
-    /// The process is gone; the disk stays as the system has it.
+    /// Ends the process, leaving the disk and its page cache unchanged.
     pub(crate) fn stop_process(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         let Some(process) = node.process.take() else { return };
         node.disk = Some(process.log.into_disk());
     }
 
-    /// Power is lost: of what was not synced, any subset of sectors stays.
+    /// Cuts the power; any subset of the unsynced sectors survives.
     pub(crate) fn lose_power(&mut self, index: usize) {
-        self.note_world(index, || "loses power".to_owned());
+        self.trace_note(index, || "loses power".to_owned());
         self.stop_process(index);
         let Self { nodes, rng, .. } = self;
-        // Often all or nothing, which hits the borders; otherwise sector by sector.
-        let mood = rng.below(4);
+        // Often keep all sectors or none, to hit the edge cases; otherwise choose sector by sector.
+        let mode = rng.below(4);
         if let Some(disk) = &mut nodes[index].disk {
-            disk.crash(|versions| match mood {
+            disk.crash(|versions| match mode {
                 0 => 0,
                 1 => versions - 1,
                 _ => rng.below(versions),
@@ -292,43 +293,46 @@ impl World<'_> {
         }
     }
 
-    /// Inspects each replica of a node.
-    pub(crate) fn look_at(&mut self, index: usize) -> Result<(), Violation> {
+    /// Checks each replica of a node.
+    pub(crate) fn check_node(&mut self, index: usize) -> Result<(), Violation> {
         let mut groups = 0..self.groups.len();
-        groups.try_for_each(|group| self.look_at_replica(group, index).map_err(|violation| self.named(group, violation)))
+        groups.try_for_each(|group| self.check_replica(group, index).map_err(|violation| self.tag_group(group, violation)))
     }
 
-    fn look_at_replica(&mut self, group: usize, index: usize) -> Result<(), Violation> {
+    fn check_replica(&mut self, group: usize, index: usize) -> Result<(), Violation> {
         let tuning = &self.schedule.tuning;
         let Some(running) = self.nodes[index].running(group) else { return Ok(()) };
-        let flights = running.replica.batches_in_flight() > tuning.batches_in_flight_max;
-        if flights || running.tokens.len() > 2_000 {
-            return Err(Violation::new("bounds", format!("r{index} holds more than it may: {:?}", running.replica.status())));
+        let exceeds_window = running.replica.batches_in_flight() > tuning.batches_in_flight_max;
+        if exceeds_window || running.pending_requests.len() > 2_000 {
+            return Err(Violation::new(
+                "bounds",
+                format!("r{index} exceeds its limit of in-flight batches or pending requests: {:?}", running.replica.status()),
+            ));
         }
-        if let Some(kept) = &mut self.kept {
+        if let Some(samples) = &mut self.retention_samples {
             let concur_core::Inspection { retained, retained_bytes, .. } = running.replica.inspect();
-            kept.push(Kept { at: self.now.since(Time(1_000_000_000)), node: index, retained, retained_bytes });
+            samples.push(RetentionSample { at: self.now.since(Time(1_000_000_000)), node: index, retained, retained_bytes });
         }
-        self.leads(group, index).map(drop)
+        self.check_leadership(group, index).map(drop)
     }
 }
 
-/// The name of a group in what is logged and sent.
-fn id_of(group: usize) -> GroupId {
+/// A group's id in the log and in messages.
+fn group_id(group: usize) -> GroupId {
     GroupId(group as u64)
 }
 
-/// What the store orders, in every epoch alike. Where another strategy may come, a total order is not taken for granted.
-fn order(drawn: &Group) -> Ordering {
-    match drawn.ordering {
+/// The replica's ordering, which is the same in every epoch. If the strategy may be switched, a total order cannot be assumed.
+fn replica_ordering(spec: &Group) -> Ordering {
+    match spec.ordering {
         Order::Total => Ordering::Total,
-        Order::PerKey if drawn.wishes.iter().any(|wish| wish.kind == Kind::Switch) => Ordering::Partial,
-        Order::PerKey => drawn.strategy.traits.order,
+        Order::PerKey if spec.wishes.iter().any(|planned| planned.kind == ChangeKind::Switch) => Ordering::Partial,
+        Order::PerKey => spec.strategy.traits.order,
     }
 }
 
 /// Describes a message in readable form.
-pub(crate) fn describe(roster: &Roster, bytes: &Bytes) -> String {
+pub(crate) fn describe_message(roster: &Roster, bytes: &Bytes) -> String {
     use concur_network::{Body, Envelope};
     match Envelope::decode(bytes) {
         Ok(Envelope { body: Body::Protocol(message), epoch, .. }) => (roster.strategy_of(epoch).describe)(&message),

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Observation {
     /// Virtual time since the run began.
     pub at: Duration,
-    /// The group that it concerns; `None` for events of machines and links, which concern every group.
+    /// The affected group; `None` for events of machines and links, which affect every group.
     pub group: Option<usize>,
     /// The event.
     pub kind: ObservationKind,
@@ -34,7 +34,7 @@ pub enum ObservationKind {
     Arrived {
         /// The number that it was sent with.
         id: u64,
-        /// Why the replica did not get it, if it did not.
+        /// The reason why the message was dropped, if it was.
         dropped: Option<&'static str>,
     },
     /// A replica's visible state changed.
@@ -64,7 +64,7 @@ pub enum ObservationKind {
         /// The value, as in [`Self::Committed`].
         value: String,
     },
-    /// A replica or its protocol passed a named transition.
+    /// A replica or its protocol made a named transition.
     Transition {
         /// The replica.
         node: usize,
@@ -77,7 +77,7 @@ pub enum ObservationKind {
         node: usize,
         /// The operation's name, such as `c0.3`. A write stores its own name as the value.
         operation: String,
-        /// What it asks for, such as `put k0`.
+        /// The requested action, such as `put k0`.
         action: String,
     },
     /// A machine answered a client.
@@ -108,11 +108,11 @@ pub enum ObservationKind {
         /// Each active episode's fault, with the machines that it affects.
         active: Vec<String>,
     },
-    /// The simulator did something to a machine.
+    /// The simulator acted on a machine.
     Note {
         /// The machine.
         node: usize,
-        /// What it did.
+        /// A description of the action.
         text: String,
     },
 }
@@ -128,18 +128,18 @@ pub struct ReplicaView {
     pub ballot: u64,
     /// The leader, if it knows one.
     pub leader: Option<usize>,
-    /// How many instances it knows of that are not committed.
+    /// The number of known instances that are not committed.
     pub undecided: u64,
     /// The instances that it has applied.
     pub applied: Frontier,
 }
 
-/// Whether a machine's process runs.
+/// The state of a machine's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MachineStatus {
     /// It is a spare, or was removed from every group.
     Unused,
-    /// It runs.
+    /// It is running.
     Up,
     /// It is paused; its messages wait.
     Paused,

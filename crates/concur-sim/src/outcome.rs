@@ -7,34 +7,34 @@ use std::time::Duration;
 /// How a run ended.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// What was broken, if something was.
+    /// The checkers' verdict.
     pub verdict: Verdict,
-    /// A hash over everything that happened.
+    /// A hash of all events.
     pub fingerprint: u64,
-    /// What was covered: faults that struck, transitions that were passed.
+    /// The coverage: the faults and transitions that occurred.
     pub met: BTreeSet<&'static str>,
-    /// Operations that were completed.
+    /// The number of completed operations.
     pub completed: u64,
     /// The number of events.
     pub events: u64,
-    /// How long it took in virtual time.
+    /// The duration in virtual time.
     pub lasted: Duration,
 }
 
 /// The checkers' verdict on a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every promise was kept.
+    /// Every invariant held.
     Valid,
-    /// One was broken.
+    /// An invariant was violated.
     Violated(Violation),
     /// A checker ran out of budget.
     Unknown(String),
 }
 
-/// What a protocol kept at some moment.
+/// The amount of data that a protocol retained at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Kept {
+pub(crate) struct RetentionSample {
     pub(crate) at: Duration,
     pub(crate) node: usize,
     pub(crate) retained: u64,

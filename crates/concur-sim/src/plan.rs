@@ -1,7 +1,7 @@
-//! The changes that an operator will request while clients run: a list of independent *wishes*, drawn from the seed.
+//! The changes that an operator requests while clients run: a list of independent [`PlannedChange`]s, drawn from the seed.
 //!
-//! A wish names a kind of change but no member, since the membership is known only when the wish is due. So a wish stays meaningful
-//! whatever became of earlier ones, and shrinking can leave wishes out of a failing run.
+//! A planned change names a kind of change but no member, since the membership is known only when it is due. It therefore stays meaningful
+//! whatever happened to earlier ones, and shrinking can remove any of them from a failing run.
 
 use crate::fault::Fault;
 use concur_core::Rng;
@@ -10,52 +10,52 @@ use std::time::Duration;
 
 /// One planned change of membership or strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wish {
-    /// From when on, since the start of the run.
+pub struct PlannedChange {
+    /// The earliest time, relative to the start of the run.
     pub at: Duration,
-    /// Only once the wish before it is granted, or given up.
+    /// Whether it waits until the previous change has completed or been abandoned.
     pub waits: bool,
     /// The kind of change.
-    pub kind: Kind,
+    pub kind: ChangeKind,
     /// Which of the eligible members it concerns, modulo their number.
     pub pick: u32,
-    /// Who is asked for it.
-    pub asked: Asked,
+    /// The recipient of the request.
+    pub asked: ChangeRecipient,
 }
 
-/// What kind of change.
+/// The kind of a planned change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ChangeKind {
     /// Adds a machine as a voter.
     AddVoter,
     /// Adds a machine as an observer.
     AddObserver,
-    /// A voter leaves.
+    /// Removes a voter.
     Remove,
-    /// The leader leaves.
+    /// Removes the leader.
     RemoveLeader,
-    /// An observer leaves.
+    /// Removes an observer.
     RemoveObserver,
-    /// A machine takes a voter's place.
+    /// Replaces a voter by a new machine.
     Replace,
-    /// An observer votes from then on.
+    /// Promotes an observer to a voter.
     Promote,
-    /// A voter becomes a learner that is promised a vote.
+    /// Turns a voter into a learner that is promoted again once it has caught up.
     Rebuild,
-    /// A vote weighs more, or again what the others weigh.
+    /// Raises a voter's weight, or resets it to 1.
     Weigh,
-    /// The leadership moves to a voter.
+    /// Transfers leadership to a voter.
     Lead,
-    /// The group decides by another strategy.
+    /// Switches the group to another strategy.
     Switch,
-    /// A member's address changes.
+    /// Changes a member's address.
     Move,
 }
 
-/// Who is asked.
+/// The machine to which a change request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
-    /// A member, by its place.
+pub enum ChangeRecipient {
+    /// A member, by its index.
     Member(u32),
     /// The machine that the change concerns, if it is a member.
     Itself,
@@ -67,47 +67,50 @@ pub enum Asked {
 
 /// The most voters that a group grows to.
 pub(crate) const VOTERS_MAX: usize = 7;
-/// How many machines there are at most.
+/// The most machines in a run.
 pub(crate) const MACHINES_MAX: usize = 10;
 
-/// The wishes of a run, and its number of spare machines.
+/// The planned changes of a run, and its number of spare machines.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    pub(crate) wishes: Vec<Wish>,
+    pub(crate) changes: Vec<PlannedChange>,
     pub(crate) spares: usize,
 }
 
 impl Plan {
-    /// Draws the wishes of a run in which these kinds of trouble may strike; `whole` is the time until everything is healed.
-    pub(crate) fn draw(rng: &mut Rng, faults: &[Fault], replicas: usize, whole: Duration) -> Self {
-        let kinds = kinds(faults);
+    /// Draws the changes that these faults allow. `duration` is the time until all faults are healed.
+    pub(crate) fn draw(rng: &mut Rng, faults: &[Fault], replicas: usize, duration: Duration) -> Self {
+        let kinds = weighted_kinds(faults);
         if kinds.is_empty() {
             return Self::default();
         }
-        let mut wishes = match rng.below(10) {
-            0 | 1 if faults.contains(&Fault::Change) => grow_and_shrink(rng, replicas, whole),
-            0..=3 => series(rng, &kinds, whole),
-            _ => scattered(rng, &kinds, whole),
+        let mut changes = match rng.below(10) {
+            0 | 1 if faults.contains(&Fault::Change) => grow_and_shrink(rng, replicas, duration),
+            0..=3 => draw_sequence(rng, &kinds, duration),
+            _ => draw_scattered(rng, &kinds, duration),
         };
-        complete(rng, faults, whole, &mut wishes);
-        wishes.sort_by_key(|wish| wish.at);
-        let comes = wishes.iter().filter(|wish| matches!(wish.kind, Kind::AddVoter | Kind::AddObserver | Kind::Replace)).count();
-        Self { spares: comes.min(5).min(MACHINES_MAX - replicas), wishes }
+        add_required_changes(rng, faults, duration, &mut changes);
+        changes.sort_by_key(|planned| planned.at);
+        let additions = changes
+            .iter()
+            .filter(|planned| matches!(planned.kind, ChangeKind::AddVoter | ChangeKind::AddObserver | ChangeKind::Replace))
+            .count();
+        Self { spares: additions.min(5).min(MACHINES_MAX - replicas), changes }
     }
 
-    /// Extends the run so that the wishes have time. Returns its new length.
-    pub(crate) fn prolong(&mut self, whole: Duration) -> Duration {
-        let eighths = 8 + self.wishes.len() as u32;
-        for wish in &mut self.wishes {
-            wish.at = wish.at * eighths / 8;
+    /// Extends the run so that the changes have time to complete. Returns its new duration.
+    pub(crate) fn extend_run(&mut self, duration: Duration) -> Duration {
+        let eighths = 8 + self.changes.len() as u32;
+        for planned in &mut self.changes {
+            planned.at = planned.at * eighths / 8;
         }
-        whole * eighths / 8
+        duration * eighths / 8
     }
 }
 
-/// The kinds that these faults allow, the likelier ones more than once.
-fn kinds(faults: &[Fault]) -> Vec<Kind> {
-    use Kind::{AddObserver, AddVoter, Lead, Move, Promote, Rebuild, Remove, RemoveLeader, RemoveObserver, Replace, Switch, Weigh};
+/// The kinds of change that these faults allow. Likelier kinds are repeated.
+fn weighted_kinds(faults: &[Fault]) -> Vec<ChangeKind> {
+    use ChangeKind::{AddObserver, AddVoter, Lead, Move, Promote, Rebuild, Remove, RemoveLeader, RemoveObserver, Replace, Switch, Weigh};
     let mut kinds = Vec::new();
     if faults.contains(&Fault::Change) {
         kinds.extend([AddVoter, AddVoter, AddVoter, Remove, Remove, RemoveLeader, Replace, Replace]);
@@ -123,65 +126,75 @@ fn kinds(faults: &[Fault]) -> Vec<Kind> {
 }
 
 /// Adds voters one by one up to seven, then removes them one by one.
-fn grow_and_shrink(rng: &mut Rng, replicas: usize, whole: Duration) -> Vec<Wish> {
-    let start = whole / 20;
-    let left = rng.between(1, 3) as usize;
-    let comes = (replicas..VOTERS_MAX).map(|_| Kind::AddVoter);
-    let goes: Vec<Kind> = (left..VOTERS_MAX).map(|_| if rng.chance(300_000) { Kind::RemoveLeader } else { Kind::Remove }).collect();
-    comes.chain(goes).enumerate().map(|(place, kind)| Wish { at: start, waits: place > 0, ..wish(rng, kind) }).collect()
+fn grow_and_shrink(rng: &mut Rng, replicas: usize, duration: Duration) -> Vec<PlannedChange> {
+    let start = duration / 20;
+    let final_voters = rng.between(1, 3) as usize;
+    let additions = (replicas..VOTERS_MAX).map(|_| ChangeKind::AddVoter);
+    let removals: Vec<ChangeKind> =
+        (final_voters..VOTERS_MAX).map(|_| if rng.chance(300_000) { ChangeKind::RemoveLeader } else { ChangeKind::Remove }).collect();
+    additions
+        .chain(removals)
+        .enumerate()
+        .map(|(index, kind)| PlannedChange { at: start, waits: index > 0, ..draw_change(rng, kind) })
+        .collect()
 }
 
-/// One after the other, each as soon as the last is granted.
-fn series(rng: &mut Rng, all: &[Kind], whole: Duration) -> Vec<Wish> {
+/// Draws consecutive changes, each starting when the previous one completes.
+fn draw_sequence(rng: &mut Rng, kinds: &[ChangeKind], duration: Duration) -> Vec<PlannedChange> {
     let count = rng.between(3, 8);
-    let start = whole / 20;
-    (0..count).map(|place| Wish { at: start, waits: place > 0, ..any(rng, all) }).collect()
+    let start = duration / 20;
+    (0..count).map(|index| PlannedChange { at: start, waits: index > 0, ..draw_any_change(rng, kinds) }).collect()
 }
 
-/// Now and then, often two at once.
-fn scattered(rng: &mut Rng, all: &[Kind], whole: Duration) -> Vec<Wish> {
-    let mut wishes: Vec<Wish> = Vec::new();
+/// Draws changes at random times, often two at once.
+fn draw_scattered(rng: &mut Rng, kinds: &[ChangeKind], duration: Duration) -> Vec<PlannedChange> {
+    let mut changes: Vec<PlannedChange> = Vec::new();
     for _ in 0..rng.between(2, 7) {
-        let together = wishes.last().map(|last| last.at).filter(|_| rng.chance(300_000));
-        let at = Duration::from_micros(rng.between(whole.as_micros() as u64 / 20, whole.as_micros() as u64 * 9 / 10));
-        wishes.push(Wish { at: together.unwrap_or(at), ..any(rng, all) });
+        let together = changes.last().map(|last| last.at).filter(|_| rng.chance(300_000));
+        let at = Duration::from_micros(rng.between(duration.as_micros() as u64 / 20, duration.as_micros() as u64 * 9 / 10));
+        changes.push(PlannedChange { at: together.unwrap_or(at), ..draw_any_change(rng, kinds) });
     }
-    wishes
+    changes
 }
 
 /// Makes sure that a run adds or removes a member and switches the strategy, where the faults allow it.
-fn complete(rng: &mut Rng, faults: &[Fault], whole: Duration, wishes: &mut Vec<Wish>) {
-    let is_change = |wish: &Wish| !matches!(wish.kind, Kind::Switch | Kind::AddObserver | Kind::RemoveObserver);
-    let changes = (Fault::Change, [Kind::AddVoter, Kind::Remove, Kind::RemoveLeader, Kind::Replace], wishes.iter().any(is_change));
-    let switches = (Fault::Switch, [Kind::Switch; 4], wishes.iter().any(|wish| wish.kind == Kind::Switch));
-    for (fault, kinds, is_there) in [changes, switches] {
-        if faults.contains(&fault) && !is_there {
-            let at = Duration::from_micros(rng.between(whole.as_micros() as u64 / 5, whole.as_micros() as u64 * 9 / 10));
-            wishes.push(Wish { at, ..any(rng, &kinds) });
+fn add_required_changes(rng: &mut Rng, faults: &[Fault], duration: Duration, wishes: &mut Vec<PlannedChange>) {
+    let is_change =
+        |planned: &PlannedChange| !matches!(planned.kind, ChangeKind::Switch | ChangeKind::AddObserver | ChangeKind::RemoveObserver);
+    let changes = (
+        Fault::Change,
+        [ChangeKind::AddVoter, ChangeKind::Remove, ChangeKind::RemoveLeader, ChangeKind::Replace],
+        wishes.iter().any(is_change),
+    );
+    let switches = (Fault::Switch, [ChangeKind::Switch; 4], wishes.iter().any(|planned| planned.kind == ChangeKind::Switch));
+    for (fault, kinds, is_planned) in [changes, switches] {
+        if faults.contains(&fault) && !is_planned {
+            let at = Duration::from_micros(rng.between(duration.as_micros() as u64 / 5, duration.as_micros() as u64 * 9 / 10));
+            wishes.push(PlannedChange { at, ..draw_any_change(rng, &kinds) });
         }
     }
 }
 
-fn any(rng: &mut Rng, kinds: &[Kind]) -> Wish {
+fn draw_any_change(rng: &mut Rng, kinds: &[ChangeKind]) -> PlannedChange {
     let kind = kinds[rng.below(kinds.len() as u64) as usize];
-    wish(rng, kind)
+    draw_change(rng, kind)
 }
 
-fn wish(rng: &mut Rng, kind: Kind) -> Wish {
+fn draw_change(rng: &mut Rng, kind: ChangeKind) -> PlannedChange {
     let pick = rng.below(1 << 16) as u32;
     let asked = match rng.below(10) {
-        0 | 1 => Asked::Itself,
-        2 | 3 => Asked::Leader,
-        4 => Asked::Anybody(pick / 7),
-        _ => Asked::Member(pick / 5),
+        0 | 1 => ChangeRecipient::Itself,
+        2 | 3 => ChangeRecipient::Leader,
+        4 => ChangeRecipient::Anybody(pick / 7),
+        _ => ChangeRecipient::Member(pick / 5),
     };
-    Wish { at: Duration::ZERO, waits: false, kind, pick, asked }
+    PlannedChange { at: Duration::ZERO, waits: false, kind, pick, asked }
 }
 
-impl fmt::Display for Wish {
+impl fmt::Display for PlannedChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { at, waits, kind, pick, asked } = self;
         let when = if *waits { "then" } else { "from" };
-        write!(f, "wish: {when} {:>6} ms {kind:?} {pick}, asked of {asked:?}", at.as_millis())
+        write!(f, "change: {when} {:>6} ms {kind:?} {pick}, sent to {asked:?}", at.as_millis())
     }
 }

@@ -1,12 +1,12 @@
 //! Records a run as [`Observation`]s. The hooks only read the world and draw no random numbers, so a recorded run equals an unrecorded one.
 
-use crate::nodes::describe;
+use crate::nodes::describe_message;
 use crate::observation::{MachineStatus, Observation, ObservationKind, ReplicaView};
 use crate::outcome::Outcome;
-use crate::schedule::{Act, Schedule};
+use crate::schedule::{OperationKind, Schedule};
 use crate::world::World;
-use crate::world::client::Sent;
-use crate::world::local::Asker;
+use crate::world::client::InflightRequest;
+use crate::world::local_group::Requester;
 use crate::world::recorder::Recorder;
 use bytes::Bytes;
 use concur_core::{BatchId, Time, Value, Wire};
@@ -64,7 +64,7 @@ impl World<'_> {
         self.record(Some(group), |world, recorder, events| {
             recorder.messages += 1;
             id = recorder.messages;
-            events.push(ObservationKind::Sent { id, from, to, message: describe(&world.groups[group].roster, bytes), delay });
+            events.push(ObservationKind::Sent { id, from, to, message: describe_message(&world.groups[group].roster, bytes), delay });
         });
         id
     }
@@ -77,7 +77,7 @@ impl World<'_> {
         self.record(None, |_, _, events| events.push(ObservationKind::Note { node, text: text.to_owned() }));
     }
 
-    /// Records what a replica's step committed and applied, and the state that it left.
+    /// Records the commits and applications of a replica's step, and its resulting state.
     pub(crate) fn record_step(&mut self, group: usize, node: usize, out: &Output) {
         self.record_environment();
         self.record(Some(group), |world, recorder, events| {
@@ -111,11 +111,12 @@ impl World<'_> {
     /// Records changes of processes, links and fault episodes.
     pub(crate) fn record_environment(&mut self) {
         self.record(None, |world, recorder, events| {
-            let episodes: Vec<usize> = (0..world.struck.len()).filter(|&index| !world.healed && world.struck[index].is_some()).collect();
+            let episodes: Vec<usize> =
+                (0..world.active_episodes.len()).filter(|&index| !world.healed && world.active_episodes[index].is_some()).collect();
             if episodes != recorder.episodes {
-                let active = episodes.iter().filter_map(|&index| world.struck[index].as_ref()).map(|struck| {
-                    let nodes: Vec<String> = struck.episode.nodes.iter().map(|id| id.to_string()).collect();
-                    format!("{} ({})", struck.episode.fault, nodes.join(", "))
+                let active = episodes.iter().filter_map(|&index| world.active_episodes[index].as_ref()).map(|active_episode| {
+                    let nodes: Vec<String> = active_episode.episode.nodes.iter().map(|id| id.to_string()).collect();
+                    format!("{} ({})", active_episode.episode.fault, nodes.join(", "))
                 });
                 events.push(ObservationKind::Faults { active: active.collect() });
                 recorder.episodes = episodes;
@@ -143,33 +144,33 @@ impl World<'_> {
         });
     }
 
-    pub(crate) fn record_request(&mut self, node: usize, sent: &Sent) {
-        let (Asker::Client(index), group) = (sent.by, sent.group) else { return };
+    pub(crate) fn record_request(&mut self, node: usize, sent: &InflightRequest) {
+        let (Requester::Client(index), group) = (sent.requester, sent.group) else { return };
         self.record(Some(group), |world, recorder, events| {
             let client = &world.groups[group].clients[index];
-            let unawaited = client.unawaited.get(&sent.attempt).map(|&place| &client.history[place]);
-            let current = client.history.last().filter(|_| client.doing.as_ref().is_some_and(|doing| doing.attempt == sent.attempt));
-            let Some(event) = unawaited.or(current) else { return };
-            let key = event.operation.key;
-            let action = match event.operation.act {
+            let unawaited = client.pipelined.get(&sent.attempt).map(|&position| &client.history[position]);
+            let current = client.history.last().filter(|_| client.pending.as_ref().is_some_and(|pending| pending.attempt == sent.attempt));
+            let Some(entry) = unawaited.or(current) else { return };
+            let key = entry.operation.key;
+            let action = match entry.operation.act {
                 _ if matches!(sent.request, Request::OpenSession { .. }) => "open session".to_owned(),
-                Act::Put => format!("put k{key}"),
-                Act::Swap => format!("compare-and-swap k{key}"),
-                Act::PutTwo => format!("put k{key} k{}", key + 1),
-                Act::Delete => format!("delete k{key}"),
-                Act::Get | Act::Peek => format!("get k{key} ({})", event.level),
-                Act::GetAll => format!("get all ({})", event.level),
+                OperationKind::Put => format!("put k{key}"),
+                OperationKind::Swap => format!("compare-and-swap k{key}"),
+                OperationKind::PutTwo => format!("put k{key} k{}", key + 1),
+                OperationKind::Delete => format!("delete k{key}"),
+                OperationKind::Get | OperationKind::Peek => format!("get k{key} ({})", entry.level),
+                OperationKind::GetAll => format!("get all ({})", entry.level),
             };
             if let Request::Command { body, .. } | Request::CommandAfter { body, .. } = &sent.request {
-                recorder.commands.insert((group, event.id), body.clone());
+                recorder.commands.insert((group, entry.id), body.clone());
             }
-            recorder.requests.insert((group, index, sent.attempt), event.id);
-            events.push(ObservationKind::Request { node, operation: event.id.to_string(), action });
+            recorder.requests.insert((group, index, sent.attempt), entry.id);
+            events.push(ObservationKind::Request { node, operation: entry.id.to_string(), action });
         });
     }
 
-    pub(crate) fn record_reply(&mut self, group: usize, node: usize, (by, attempt): (Asker, u32), result: &Result<Reply, Refused>) {
-        let Asker::Client(client) = by else { return };
+    pub(crate) fn record_reply(&mut self, group: usize, node: usize, (by, attempt): (Requester, u32), result: &Result<Reply, Refused>) {
+        let Requester::Client(client) = by else { return };
         self.record(Some(group), |_, recorder, events| {
             let Some(operation) = recorder.requests.remove(&(group, client, attempt)) else { return };
             let result = result.as_ref().map(|reply| value_read(&reply.body)).map_err(|&refused| reason(refused).to_owned());
@@ -195,12 +196,12 @@ fn label(recorder: &mut Recorder, group: usize, value: &Value) -> Option<String>
     Some(label.clone())
 }
 
-/// A batch's origin and number, without the long count of its origin's starts.
+/// A batch's origin and number, without its origin's lengthy boot count.
 fn short_name(id: BatchId) -> String {
     format!("b{}/{}", id.origin.0, id.number)
 }
 
-/// The value in the answer to a read of one key, without its padding.
+/// The value in the reply to a single-key read, without its padding.
 fn value_read(body: &Bytes) -> Option<String> {
     let Ok(concur_kv::Reply::Read(Answer::Range(range))) = concur_kv::Reply::from_bytes(body) else { return None };
     let [found] = &range.kvs[..] else { return None };

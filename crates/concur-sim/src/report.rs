@@ -1,4 +1,4 @@
-//! `concur check` after its flags are read: sweeps or replays, and reports the result as text.
+//! The core of `concur check`: runs a sweep or replays a seed, and reports the result as text.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
@@ -6,7 +6,7 @@ use crate::outcome::Verdict;
 use crate::run::run;
 use crate::schedule::{Options, Schedule};
 use crate::shrink::shrink;
-use crate::sweep::{Failure, Progress, Sweep, Sweeping, sweep};
+use crate::sweep::{Failure, Progress, Sweep, SweepConfig, sweep};
 use concur_kv::Ordering;
 use std::fmt::Write;
 use std::time::Duration;
@@ -14,35 +14,35 @@ use std::time::Duration;
 /// The time allowed for shrinking a failure.
 const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 
-/// How many lines of a trace are drawn.
+/// The most lines of a trace that are printed.
 const LINES_MAX: usize = 160;
 
 /// The result of a check.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// The sweep.
+    /// The result of the sweep.
     pub sweep: Sweep,
-    /// 0 valid, 1 violated or not covered, 2 unknown.
+    /// 0 if valid, 1 on a violation or insufficient coverage, 2 if inconclusive.
     pub exit_code: u8,
-    /// The verdict, in words.
+    /// The verdict as text.
     pub verdict: &'static str,
-    /// Everything, in words.
+    /// The full report as text.
     pub text: String,
 }
 
 impl Report {
-    /// Runs a sweep and reports the result. Shrinks and draws the first failure.
-    pub fn of(sweeping: &Sweeping, progress: impl FnMut(Progress)) -> Self {
-        let sweep = sweep(sweeping, progress);
+    /// Runs a sweep and reports the result. Shrinks the first failure and includes its trace.
+    pub fn of(config: &SweepConfig, progress: impl FnMut(Progress)) -> Self {
+        let sweep = sweep(config, progress);
         let mut text = String::new();
-        summary(&mut text, sweeping, &sweep);
-        let options = &sweeping.options;
+        write_summary(&mut text, config, &sweep);
+        let options = &config.options;
         let missing = sweep.coverage.missing(&options.strategy, &options.faults);
         for failure in sweep.failures.iter().skip(1) {
             let _ = writeln!(text, "{}\n  {}", failure.message, failure.replay);
         }
         if let Some(failure) = sweep.failures.first() {
-            explain(&mut text, options, failure);
+            write_shrunk_failure(&mut text, options, failure);
         }
         let violated = sweep.failures.iter().any(|failure| failure.violation.is_some());
         let uncovered = sweep.failures.is_empty() && !missing.is_empty();
@@ -55,7 +55,7 @@ impl Report {
             0 => "valid",
             2 => "unknown: a checker ran out of budget",
             _ if violated => "violated",
-            _ => "not covered: something that should be met was met too seldom",
+            _ => "not covered: a required fault or transition occurred too rarely",
         };
         let _ = writeln!(text, "{verdict}");
         Self { sweep, exit_code, verdict, text }
@@ -68,8 +68,8 @@ impl Report {
         let mut text = schedule.to_string();
         let (events, lasted, fingerprint) = (outcome.events, outcome.lasted, outcome.fingerprint);
         let completed = outcome.completed;
-        let _ = writeln!(text, "{completed} operations, {events} things in {lasted:?} of virtual time, fingerprint {fingerprint:016x}");
-        let _ = writeln!(text, "met: {}", outcome.met.iter().copied().collect::<Vec<_>>().join(", "));
+        let _ = writeln!(text, "{completed} operations, {events} events in {lasted:?} of virtual time, fingerprint {fingerprint:016x}");
+        let _ = writeln!(text, "covered: {}", outcome.met.iter().copied().collect::<Vec<_>>().join(", "));
         if again.fingerprint != fingerprint {
             outcome.verdict = Verdict::Violated(Violation::new("determinism", "two runs of one seed differ"));
         }
@@ -83,15 +83,15 @@ impl Report {
             Some(false) => (2, "unknown"),
         };
         if let Some(failure) = sweep.failures.first() {
-            explain(&mut text, options, failure);
+            write_shrunk_failure(&mut text, options, failure);
         }
         let _ = writeln!(text, "{verdict}");
         Self { sweep, exit_code, verdict, text }
     }
 }
 
-fn summary(text: &mut String, sweeping: &Sweeping, sweep: &Sweep) {
-    let options = &sweeping.options;
+fn write_summary(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
+    let options = &config.options;
     let _ = writeln!(text, "coverage: in how many of {} seeds", sweep.coverage.seeds);
     for line in sweep.coverage.lines(&options.strategy, &options.faults) {
         let _ = writeln!(text, "{line}");
@@ -100,7 +100,7 @@ fn summary(text: &mut String, sweeping: &Sweeping, sweep: &Sweep) {
     let others = if options.groups > 1 { format!(" in {} groups", options.groups) } else { String::new() };
     let _ = writeln!(
         text,
-        "{}: {} seeds of {replicas} replicas{others}, {} operations, {} things, {:.0} h of virtual time, {} failures",
+        "{}: {} seeds of {replicas} replicas{others}, {} operations, {} events, {:.0} h of virtual time, {} failures",
         options.strategy.traits.name,
         sweep.coverage.seeds,
         sweep.completed,
@@ -113,13 +113,14 @@ fn summary(text: &mut String, sweeping: &Sweeping, sweep: &Sweep) {
         "{:.1?}, {:.0} seeds/s on {} threads, fingerprint {:016x}",
         sweep.took,
         sweep.rate(),
-        sweeping.threads,
+        config.threads,
         sweep.fingerprint
     );
 }
 
-/// The line that replays a seed. The program knows registered protocols only; another one's crate calls [`check`](fn@crate::check).
-pub(crate) fn replay_line(options: &Options, seed: u64) -> String {
+/// The command that replays a seed. The CLI knows only registered protocols; the crate of any other protocol calls
+/// [`check`](fn@crate::check).
+pub(crate) fn replay_command(options: &Options, seed: u64) -> String {
     let name = options.strategy.traits.name;
     let mut line = match concur_decision::find(name) {
         Some(_) => format!("concur check --strategy {name} --seed {seed}"),
@@ -143,11 +144,11 @@ pub(crate) fn replay_line(options: &Options, seed: u64) -> String {
     line
 }
 
-/// Shrinks a failure and draws it.
-fn explain(text: &mut String, options: &Options, failure: &Failure) {
+/// Shrinks a failure and writes its schedule and trace.
+fn write_shrunk_failure(text: &mut String, options: &Options, failure: &Failure) {
     let schedule = Schedule::draw(options, failure.seed);
     if let Some(shrunk) = shrink(&schedule, SHRINK_BUDGET) {
-        let _ = writeln!(text, "\nseed {} made smaller, in {} runs:\n{}", failure.seed, shrunk.runs, shrunk.schedule);
+        let _ = writeln!(text, "\nseed {} shrunk in {} runs:\n{}", failure.seed, shrunk.runs, shrunk.schedule);
         text.push_str(&shrunk.trace.picture(shrunk.schedule.machines(), LINES_MAX));
         let again = match &shrunk.outcome.verdict {
             Verdict::Valid => "valid".to_owned(),
@@ -164,9 +165,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replay_line_names_the_number_of_groups() {
+    fn replay_command_names_the_number_of_groups() {
         let options = Options { replicas: Some(3), groups: 3, ..Options::new(concur_decision::registry()[0]) };
         let name = options.strategy.traits.name;
-        assert_eq!(replay_line(&options, 7), format!("concur check --strategy {name} --seed 7 --replicas 3 --groups 3"));
+        assert_eq!(replay_command(&options, 7), format!("concur check --strategy {name} --seed 7 --replicas 3 --groups 3"));
     }
 }

@@ -1,20 +1,20 @@
-//! One run, from a schedule to its outcome: the next event is the earliest entry of one queue, with ties in insertion order. So a run is a
-//! function of its [`Schedule`] alone, and [`Outcome::fingerprint`], a hash over everything that happened, shows it.
+//! The event loop, which turns a schedule into an outcome. It always processes the earliest event of a single queue, with ties in insertion
+//! order. A run is therefore a function of its [`Schedule`] alone, which [`Outcome::fingerprint`], a hash of all events, lets tests verify.
 //!
-//! A run goes on while faults strike, then everything is healed, and every client must make progress within a bounded number of
-//! election timeouts, finish, and find all replicas equal. A panic anywhere in it (a broken invariant of a protocol, say) is a violation too.
+//! Faults are injected for a while and then all healed. After that, every client must make progress within a bounded number of election
+//! timeouts and finish, and all replicas must converge. Any panic, such as a protocol's failed assertion, is also a violation.
 
 use crate::checkers::history;
+use crate::checkers::instrumented_store::{mix, mix_u64};
 use crate::checkers::ledger::Violation;
-use crate::checkers::witness::{mix, mix_u64};
-use crate::guard::guarded;
-use crate::outcome::Kept;
+use crate::outcome::RetentionSample;
+use crate::panic_guard::catch_panic;
 use crate::schedule::Schedule;
 use crate::world::World;
 use crate::world::client::Client;
-use crate::world::events::Thing;
+use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local::Asker;
+use crate::world::local_group::Requester;
 use crate::world::trace::Trace;
 use crate::{Outcome, Verdict};
 
@@ -29,15 +29,15 @@ pub fn run_traced(schedule: &Schedule) -> (Outcome, Trace) {
     (outcome, trace.unwrap_or_default())
 }
 
-/// After how many events a run is given up as one that never ends.
+/// The number of events after which a run is considered non-terminating.
 const EVENTS_MAX: u64 = 3_000_000;
 
 impl World<'_> {
-    /// Runs to the end, and tells what protocols kept meanwhile.
-    pub(crate) fn run_sampled(mut self) -> (Outcome, Vec<Kept>) {
-        self.kept = Some(Vec::new());
+    /// Runs to the end, and returns samples of the protocols' retention.
+    pub(crate) fn run_sampled(mut self) -> (Outcome, Vec<RetentionSample>) {
+        self.retention_samples = Some(Vec::new());
         let outcome = self.finish();
-        (outcome, self.kept.unwrap_or_default())
+        (outcome, self.retention_samples.unwrap_or_default())
     }
 
     /// Runs to the end.
@@ -46,16 +46,16 @@ impl World<'_> {
     }
 
     fn finish(&mut self) -> Outcome {
-        self.finish_with(Self::live)
+        self.finish_with(Self::run_events)
     }
 
     /// Lets `drive` run the world, then checks the clients' histories.
     pub(crate) fn finish_with(&mut self, drive: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Outcome {
         let started = self.now;
-        let verdict = match crate::run::guarded(|| drive(self)) {
+        let verdict = match crate::run::catch_panic(|| drive(self)) {
             Ok(Ok(())) => {
                 let world = &*self;
-                crate::run::guarded(|| world.judge())
+                crate::run::catch_panic(|| world.check_histories())
             }
             Ok(Err(violation)) => Ok(Verdict::Violated(violation)),
             Err(panic) => Err(panic),
@@ -63,23 +63,23 @@ impl World<'_> {
         let verdict = verdict.unwrap_or_else(Verdict::Violated);
         let completed = self.groups.iter().flat_map(|group| &group.clients).map(Client::completed).sum();
         let (fingerprint, events, lasted) = (self.fingerprint, self.events, self.now.since(started));
-        Outcome { verdict, fingerprint, met: std::mem::take(&mut self.met), completed, events, lasted }
+        Outcome { verdict, fingerprint, met: std::mem::take(&mut self.covered), completed, events, lasted }
     }
 
-    /// What the whole histories of clients show, group by group.
-    fn judge(&self) -> Verdict {
+    /// Checks the clients' complete histories, group by group.
+    fn check_histories(&self) -> Verdict {
         let mut verdict = Verdict::Valid;
-        for (group, Group { drawn, ledger, clients, .. }) in self.groups.iter().enumerate() {
-            match history::check(drawn, self.schedule.seed, ledger, clients) {
+        for (group, Group { spec, ledger, clients, .. }) in self.groups.iter().enumerate() {
+            match history::check(spec, self.schedule.seed, ledger, clients) {
                 Verdict::Valid => {}
-                Verdict::Violated(violation) => return Verdict::Violated(self.named(group, violation)),
+                Verdict::Violated(violation) => return Verdict::Violated(self.tag_group(group, violation)),
                 unknown => verdict = unknown,
             }
         }
         verdict
     }
 
-    pub(crate) fn live(&mut self) -> Result<(), Violation> {
+    pub(crate) fn run_events(&mut self) -> Result<(), Violation> {
         self.begin()?;
         while self.advance()? {}
         Ok(())
@@ -87,14 +87,14 @@ impl World<'_> {
 
     /// Processes the next event. Returns whether the run goes on.
     pub(crate) fn advance(&mut self) -> Result<bool, Violation> {
-        let Some((at, thing)) = self.queue.pop() else { return Ok(false) };
+        let Some((at, event)) = self.queue.pop() else { return Ok(false) };
         self.now = at;
         self.events += 1;
         if self.events > EVENTS_MAX {
-            return Err(Violation::new("liveness", format!("{EVENTS_MAX} things happened, and no end")));
+            return Err(Violation::new("liveness", format!("the run did not end within {EVENTS_MAX} events")));
         }
-        self.remember(&thing);
-        self.happen(thing)?;
+        self.update_fingerprint(&event);
+        self.handle_event(event)?;
         Ok(!self.done)
     }
 
@@ -104,82 +104,84 @@ impl World<'_> {
         }
         for group in 0..self.groups.len() {
             for client in 0..self.groups[group].clients.len() {
-                let first = self.groups[group].clients[client].first_think();
-                self.after(first, Thing::Act { group, client });
+                let first = self.groups[group].clients[client].first_think_time();
+                self.schedule_after(first, Event::AdvanceClient { group, client });
             }
         }
         for (index, episode) in self.schedule.episodes.iter().enumerate() {
-            self.after(episode.start, Thing::Begin(index));
-            self.after(episode.start + episode.lasts, Thing::End(index));
+            self.schedule_after(episode.start, Event::BeginEpisode(index));
+            self.schedule_after(episode.start + episode.lasts, Event::EndEpisode(index));
         }
         for group in 0..self.groups.len() {
-            for slot in 0..self.groups[group].drawn.wishes.len() {
-                let at = self.groups[group].drawn.wishes[slot].at;
-                self.after(at, Thing::Wish { group, slot });
+            for task in 0..self.groups[group].spec.wishes.len() {
+                let at = self.groups[group].spec.wishes[task].at;
+                self.schedule_after(at, Event::ChangeDue { group, task });
             }
             if self.schedule.operated {
-                self.after(self.schedule.tuning.election, Thing::Care { group });
+                self.schedule_after(self.schedule.tuning.election, Event::Maintenance { group });
             }
         }
-        self.after(self.schedule.healed, Thing::Heal);
-        self.after(self.schedule.tuning.election / 2, Thing::Look);
+        self.schedule_after(self.schedule.healed, Event::Heal);
+        self.schedule_after(self.schedule.tuning.election / 2, Event::PeriodicCheck);
         Ok(())
     }
 
-    fn happen(&mut self, thing: Thing) -> Result<(), Violation> {
-        if let Some(node) = thing.node()
+    fn handle_event(&mut self, event: Event) -> Result<(), Violation> {
+        if let Some(node) = event.node()
             && self.nodes[node].paused
         {
-            self.held.push((node, thing));
+            self.held_events.push((node, event));
             return Ok(());
         }
-        match thing {
-            Thing::Arrive { node, letter } => self.arrive(node, letter),
-            Thing::Step { node, boot } => self.step_due(node, boot),
-            Thing::Wake { node, boot } => self.wake(node, boot),
-            Thing::Synced { node, boot } => self.synced(node, boot),
-            Thing::Rewrite { node, boot } => self.rewrite(node, boot),
-            Thing::Stored { node, boot } => self.stored(node, boot),
-            Thing::Viewed { group, node, boot, view } => self.viewed(group, node, boot, view),
-            Thing::Request { node, sent } => self.request(node, *sent),
-            Thing::Reply { group, to: Asker::Client(client), attempt, result, applied } => {
-                self.replied(group, client, attempt, result, applied)
+        match event {
+            Event::Message { node, message } => self.handle_message(node, message),
+            Event::Step { node, boot } => self.handle_step(node, boot),
+            Event::Wake { node, boot } => self.handle_wake(node, boot),
+            Event::Synced { node, boot } => self.handle_synced(node, boot),
+            Event::RetryWrite { node, boot } => self.retry_write(node, boot),
+            Event::Stored { node, boot } => self.handle_stored(node, boot),
+            Event::ViewRead { group, node, boot, view } => self.handle_view_read(group, node, boot, view),
+            Event::Request { node, sent } => self.handle_request(node, *sent),
+            Event::Reply { group, to: Requester::Client(client), attempt, result, applied } => {
+                self.handle_reply(group, client, attempt, result, applied)
             }
-            Thing::Reply { group, to: Asker::Operator(slot), attempt, result, .. } => self.operator_answered(group, slot, attempt, result),
-            Thing::Timeout { group, client, attempt } => self.timed_out(group, client, attempt),
-            Thing::Lapse { group, slot, attempt } => self.lapsed(group, slot, attempt),
-            Thing::Wish { group, slot } => self.wish(group, slot),
-            Thing::Care { group } => self.care(group),
-            Thing::Enlist { group, node, id } => self.enlist(group, node, id),
-            Thing::Retire { group, node, id } => self.retire(group, node, id),
-            Thing::Reborn { node } => self.reborn(node),
-            Thing::Blow { node, boot } => self.blow(node, boot),
-            Thing::Act { group, client } => self.act(group, client),
-            Thing::Begin(index) => self.begin_episode(index),
-            Thing::Chase { node, strike } => self.strike_chased(node, strike),
-            Thing::Unchase { strike } => {
-                self.unchase(strike);
+            Event::Reply { group, to: Requester::Operator(task), attempt, result, .. } => {
+                self.handle_operator_reply(group, task, attempt, result)
+            }
+            Event::ClientTimeout { group, client, attempt } => self.handle_timeout(group, client, attempt),
+            Event::OperatorTimeout { group, task, attempt } => self.handle_operator_timeout(group, task, attempt),
+            Event::ChangeDue { group, task } => self.try_planned_change(group, task),
+            Event::Maintenance { group } => self.maintain_members(group),
+            Event::StartMember { group, node, id } => self.start_added_member(group, node, id),
+            Event::Retire { group, node, id } => self.retire_machine(group, node, id),
+            Event::ReplaceDisk { node } => self.replace_disk(node),
+            Event::ReconfigCrash { node, boot } => self.crash_during_reconfig(node, boot),
+            Event::AdvanceClient { group, client } => self.advance_client(group, client),
+            Event::BeginEpisode(index) => self.begin_episode(index),
+            Event::Strike { node, strike } => self.perform_strike(node, strike),
+            Event::EndStrike { strike } => {
+                self.end_strike(strike);
                 Ok(())
             }
-            Thing::Again(index) => self.again(index),
-            Thing::End(index) => self.end_episode(index),
-            Thing::Restart { node } => self.restart(node),
-            Thing::Exit { node, boot } => self.exit(node, boot),
-            Thing::Hint { node, about, health } => self.hint(node, about, health),
-            Thing::Heal => self.heal(),
-            Thing::Look => self.look(),
+            Event::RepeatEpisode(index) => self.repeat_episode(index),
+            Event::EndEpisode(index) => self.end_episode(index),
+            Event::Restart { node } => self.restart(node),
+            Event::Exit { node, boot } => self.finish_shutdown(node, boot),
+            Event::PeerHint { node, about, health } => self.handle_peer_hint(node, about, health),
+            Event::Heal => self.heal(),
+            Event::PeriodicCheck => self.run_periodic_checks(),
         }
     }
 
-    fn remember(&mut self, thing: &Thing) {
+    fn update_fingerprint(&mut self, event: &Event) {
         let mut hash = mix_u64(self.fingerprint, self.now.0);
-        hash = match thing {
-            Thing::Arrive { node, letter } => mix(hash, &letter.bytes) ^ ((*node as u64) << 8 | letter.sender as u64),
-            Thing::Reply { group, to, attempt, result, .. } => {
+        hash = match event {
+            Event::Message { node, message } => mix(hash, &message.bytes) ^ ((*node as u64) << 8 | message.sender as u64),
+            Event::Reply { group, to, attempt, result, .. } => {
                 let body = result.as_ref().map_or(&[][..], |reply| &reply.body[..]);
                 let to = match to {
-                    Asker::Client(client) => *client as u64,
-                    Asker::Operator(slot) => 1 << 16 | *slot as u64,
+                    Requester::Client(client) => *client as u64,
+                    Requester::Operator(task) => 1 << 16 | *task as u64,
                 } | (*group as u64) << 20;
                 mix(mix_u64(hash, to << 32 | u64::from(*attempt)), body)
             }
@@ -188,8 +190,8 @@ impl World<'_> {
         self.fingerprint = hash;
     }
 
-    /// Everything is healed: clients have the rest of their operations to do, and the bounds of liveness hold.
-    pub(crate) fn healed_now(&mut self) {
+    /// Marks all faults as healed. From now on the liveness bounds apply to the clients' remaining operations.
+    pub(crate) fn start_liveness_checks(&mut self) {
         self.healed = true;
         let now = self.now;
         self.groups.iter_mut().flat_map(|group| &mut group.clients).for_each(|client| client.expect_progress(now));

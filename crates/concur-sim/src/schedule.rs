@@ -1,49 +1,49 @@
-//! What a seed stands for, as plain data: the system, its surroundings, what clients do, and which faults strike when.
+//! A run as plain data: the system, its environment, the clients' operations, and the faults with their times.
 //!
-//! A [`Schedule`] is drawn from a seed and from nothing else, can be printed, and can be made smaller by hand or by
-//! [`shrink`](crate::shrink()): every episode, client and operation is independent of the others. Two runs of one schedule are equal to the
-//! byte. The randomness of a run (jitter, which sectors a power loss keeps) comes from the seed as well.
+//! A [`Schedule`] is derived from a seed alone. It can be printed, and reduced by hand or by [`shrink`](crate::shrink()), because every
+//! episode, client and operation is independent of the others. Two runs of one schedule are identical. The run's own randomness, such as
+//! jitter and the sectors that survive a power loss, also comes from the seed.
 
-mod draw;
+mod generator;
 
 use crate::fault::{Episode, Fault};
-use crate::plan::Wish;
+use crate::plan::PlannedChange;
 use concur_core::{Freshness, Protocol, QuorumRule, ReplicaId, ReplicaSet, Rng, Strategy};
 use concur_kv::Ordering;
 use concur_network::Volume;
-use concur_peers::{ASKED_LEVEL, FEATURE_LEVEL};
+use concur_peers::{FEATURE_LEVEL, OPERATOR_CHANGE_LEVEL};
 use std::fmt;
 use std::time::Duration;
 
-/// What is drawn, and what is given.
+/// The fixed parameters of a schedule; all others are drawn from the seed.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The protocol.
     pub strategy: Strategy,
-    /// How many replicas; 3 to 7 are drawn if it is not given.
+    /// The number of replicas; `None` draws 3 to 7.
     pub replicas: Option<usize>,
-    /// How the store's writes are ordered; drawn if it is not given.
+    /// The ordering of the store's writes; `None` draws it.
     pub ordering: Option<Ordering>,
-    /// How many groups share the machines. What is given here is the first one's; the others are drawn, and decide by registered protocols.
+    /// The number of groups on the machines. These options describe the first; the others are drawn and use registered protocols.
     pub groups: usize,
-    /// Which kinds of fault may strike.
+    /// The enabled kinds of fault.
     pub faults: Vec<Fault>,
-    /// The protocols that an epoch may name. If the one above is among them, the group switches to others and back.
+    /// Resolves the protocol names that an epoch may use. If it resolves `strategy`, the group also switches to other protocols and back.
     pub strategies: fn(&str) -> Option<Strategy>,
 }
 
 impl Options {
-    /// Everything is drawn, every fault may strike.
+    /// Options that draw every parameter and enable every fault.
     pub fn new(strategy: Strategy) -> Self {
         Self { strategy, replicas: None, ordering: None, groups: 1, faults: Fault::ALL.to_vec(), strategies: concur_decision::find }
     }
 
-    /// The same, for a protocol that need not be registered.
+    /// Like [`new`](Self::new), for a protocol that need not be registered.
     pub fn of<P: Protocol>() -> Self {
         Self { strategies: find_with::<P>, ..Self::new(Strategy::of::<P>()) }
     }
 
-    /// The ordering that a word names: `total` or `per-key`.
+    /// Parses an ordering: `total` or `per-key`.
     pub fn ordering_named(word: &str) -> Option<Ordering> {
         match word {
             "total" => Some(Ordering::Total),
@@ -61,33 +61,33 @@ fn find_with<P: Protocol>(name: &str) -> Option<Strategy> {
 /// One run, as data.
 #[derive(Debug, Clone)]
 pub struct Schedule {
-    /// Where it comes from, and the source of the run's own randomness.
+    /// The seed of the schedule, and of the run's own randomness.
     pub seed: u64,
     /// The protocol.
     pub strategy: Strategy,
-    /// The protocols that an epoch may name.
+    /// Resolves the protocol names that an epoch may use.
     pub strategies: fn(&str) -> Option<Strategy>,
-    /// How many replicas begin the group.
+    /// The number of initial replicas.
     pub replicas: usize,
     /// How many spare machines an operator can add.
     pub spares: usize,
-    /// The sizes of quorums with which the group begins: phase 1, phase 2, a fast round. `None`: those of the protocol.
+    /// The initial quorum sizes for phase 1, phase 2 and a fast round; `None` means the protocol's own.
     pub sizes: Option<(u64, u64, u64)>,
-    /// How the store's writes are ordered.
+    /// The ordering of the store's writes.
     pub ordering: Ordering,
-    /// How the replicas are set up.
+    /// The replicas' settings.
     pub tuning: Tuning,
-    /// How messages travel.
+    /// The network's delays and loss.
     pub network: Network,
     /// How many keys clients use.
     pub keys: u8,
     /// The clients and their operations.
     pub clients: Vec<Client>,
-    /// What goes wrong.
+    /// The fault episodes.
     pub episodes: Vec<Episode>,
     /// The planned changes of membership and strategy.
-    pub wishes: Vec<Wish>,
-    /// Whether an operator looks after the members: rebuilds those whose disks were lost, and stops those that were removed.
+    pub wishes: Vec<PlannedChange>,
+    /// Whether an operator maintains the members: it rebuilds those whose disks were lost, and retires removed ones.
     pub operated: bool,
     /// Whether the first configuration names the incarnations of its members' disks.
     pub named: bool,
@@ -95,32 +95,32 @@ pub struct Schedule {
     pub harassed: bool,
     /// Whether many messages to a node that is down arrive once it has started again.
     pub late: bool,
-    /// When everything is healed.
+    /// When all faults are healed.
     pub healed: Duration,
-    /// The groups beside the one that is described above, on the same machines.
+    /// The additional groups on the same machines.
     pub others: Vec<Group>,
 }
 
 /// One group of a run: its protocol, its clients and its planned changes.
 #[derive(Debug, Clone)]
 pub struct Group {
-    /// The protocol that it begins with.
+    /// The initial protocol.
     pub strategy: Strategy,
-    /// The sizes of quorums with which it begins: phase 1, phase 2, a fast round. `None`: those of the protocol.
+    /// The initial quorum sizes for phase 1, phase 2 and a fast round; `None` means the protocol's own.
     pub sizes: Option<(u64, u64, u64)>,
-    /// How its store's writes are ordered.
+    /// The ordering of its store's writes.
     pub ordering: Ordering,
     /// How many keys its clients use.
     pub keys: u8,
     /// The clients and their operations.
     pub clients: Vec<Client>,
     /// The planned changes of membership and strategy.
-    pub wishes: Vec<Wish>,
+    pub wishes: Vec<PlannedChange>,
     /// Whether its first configuration names the incarnations of its members' disks.
     pub named: bool,
 }
 
-/// How the replicas of a run are set up.
+/// The replica settings and machine timings of a run.
 #[derive(Debug, Clone)]
 pub struct Tuning {
     /// [`concur_core::Config::heartbeat`].
@@ -137,7 +137,7 @@ pub struct Tuning {
     pub batches_in_flight_max: usize,
     /// [`concur_replica::Settings::batch_spacing`].
     pub batch_spacing: Duration,
-    /// How many commands a client without a session may send in a row, to one node, before it waits for an answer. 0: it waits for each.
+    /// How many commands a client without a session may pipeline to one node before it waits for a reply. With 0 it waits for each.
     pub unawaited_max: usize,
     /// [`concur_replica::Settings::batch_commands_max`].
     pub batch_commands_max: usize,
@@ -153,74 +153,74 @@ pub struct Tuning {
     pub absence_max: Option<Duration>,
     /// [`concur_replica::Settings::session_ttl`].
     pub session_ttl: Duration,
-    /// The machines that are to lead, the most preferred first: [`concur_replica::Settings::lead`].
+    /// The preferred leaders' machines, in order of preference: [`concur_replica::Settings::lead`].
     pub lead: Vec<usize>,
     /// [`concur_replica::Settings::lead_calm`].
     pub lead_calm: Duration,
-    /// How large the log grows between two checkpoints.
+    /// The log growth between two checkpoints.
     pub checkpoint_bytes: u64,
-    /// Bytes of a segment of the log.
+    /// The size of a log segment.
     pub segment_bytes: u64,
-    /// How long one step keeps the processor, at most.
+    /// The longest CPU time of one step.
     pub step_max: Duration,
-    /// How long a sync takes, at least and at most.
+    /// The minimum and maximum duration of a sync.
     pub sync: (Duration, Duration),
-    /// How long the engine takes to write, at least and at most.
+    /// The minimum and maximum duration of an engine write.
     pub engine: (Duration, Duration),
 }
 
-/// The time to live of sessions in runs in which none expires: longer than those runs.
+/// The session time to live in runs without expiry; it exceeds the length of those runs.
 const SESSION_TTL: Duration = Duration::from_secs(600);
 
-/// How messages travel.
+/// The network's delays and loss.
 #[derive(Debug, Clone)]
 pub struct Network {
-    /// Half a round trip, from replica to replica.
+    /// The one-way delay between each pair of replicas.
     pub one_way: Vec<Vec<Duration>>,
-    /// How much longer a message may take.
+    /// The largest random delay that is added to a message.
     pub jitter: Duration,
-    /// How many of a million messages are lost.
+    /// The base rate of message loss.
     pub loss_per_million: u32,
-    /// From a client to a node.
+    /// The one-way delay between a client and a node.
     pub client: Duration,
 }
 
-/// A client and what it does, one operation after the other.
+/// A client and its sequence of operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Client {
-    /// The node that it asks first.
+    /// The node that it contacts first.
     pub home: ReplicaId,
-    /// Whether it asks another node for each operation.
+    /// Whether it picks a random node for each operation.
     pub moves: bool,
-    /// Whether it has a session, and so retries what it does not know the outcome of.
+    /// Whether it has a session, and therefore retries commands with an unknown outcome.
     pub session: bool,
-    /// What it does.
+    /// Its operations, in order.
     pub operations: Vec<Operation>,
 }
 
-/// One thing that a client does.
+/// One client operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operation {
-    /// Its number in its client, part of the value that it writes.
+    /// Its number at its client, which is part of the written value.
     pub number: u32,
-    /// What it does.
-    pub act: Act,
-    /// On which key.
+    /// Its kind.
+    pub act: OperationKind,
+    /// Its key.
     pub key: u8,
-    /// How long the client waits before it.
+    /// The client's think time before it.
     pub think: Duration,
-    /// How many bytes the value that it writes is longer than its name.
+    /// The bytes of padding after the operation's name in the written value.
     pub padding: u16,
 }
 
-/// What an operation does.
+/// The kind of a client operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Act {
-    /// Writes a value that nobody else writes.
+pub enum OperationKind {
+    /// Writes a unique value.
     Put,
-    /// Writes it if the key is as the client saw it last, and reads it otherwise.
+    /// Compare-and-swap: writes if the key is unchanged since the client last saw it, and reads it otherwise.
     Swap,
-    /// Writes it to this key and to the next, at once.
+    /// Writes this key and the next one atomically.
     PutTwo,
     /// Deletes the key.
     Delete,
@@ -228,46 +228,47 @@ pub enum Act {
     Get,
     /// Reads every key at level `strong`.
     GetAll,
-    /// Reads the key as it is at the node.
+    /// Reads the key at the client's weak read level.
     Peek,
 }
 
 impl Schedule {
-    /// The feature level at which the group begins, and that the programs of its first members know.
+    /// The group's initial feature level, which is also that of its first members' release.
     pub fn first_level(&self) -> u32 {
         let upgraded = self.episodes.iter().any(|episode| episode.fault == Fault::Upgrade);
-        // Later levels change nothing that a replica does.
-        if upgraded { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(ASKED_LEVEL)) as u32 } else { FEATURE_LEVEL }
+        // Later levels do not change a replica's behaviour.
+        if upgraded { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(OPERATOR_CHANGE_LEVEL)) as u32 } else { FEATURE_LEVEL }
     }
 
-    /// How many machines there are.
+    /// The number of machines, including spares.
     pub fn machines(&self) -> usize {
         self.replicas + self.spares
     }
 
-    /// Whether the state machine reports everything and not what changed. Drawn separately, so it does not change what else a seed draws.
+    /// Whether the state machine reports its full state instead of its changes. It is drawn separately, so it does not affect the seed's
+    /// other draws.
     pub fn reports_everything(&self) -> bool {
         Rng::new(self.seed ^ 0x5eed_a110_f170).chance(60_000)
     }
 
-    /// How many bytes of values a store keeps in memory, if it reads the others from its engine. Drawn separately, too.
+    /// The bytes of values that a store caches, if it reads the rest from its engine. Drawn separately.
     pub(crate) fn cache_bytes_max(&self) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0xc01d_5eed);
         (rng.chance(250_000) && !self.reports_everything()).then(|| rng.below(4) as usize * 100)
     }
 
-    /// [`concur_replica::Settings::votes_first`]. Drawn separately, too.
+    /// [`concur_replica::Settings::votes_first`]. Drawn separately.
     pub(crate) fn votes_first(&self) -> bool {
         Rng::new(self.seed ^ 0xac4f_1257).chance(500_000)
     }
 
-    /// [`concur_replica::Settings::bundle_commands_min`]. Drawn separately, too.
+    /// [`concur_replica::Settings::bundle_commands_min`]. Drawn separately.
     pub(crate) fn bundle_commands_min(&self) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0x0e0a_d5ee);
         rng.chance(500_000).then(|| 1 + rng.below(3) as usize)
     }
 
-    /// The level of a client's weak reads. Drawn separately, too.
+    /// The level of a client's weak reads. Drawn separately.
     pub fn freshness(&self, client: usize) -> Freshness {
         let mut rng = Rng::new(self.seed ^ 0x1e7e_1000 ^ (client as u64) << 32);
         let age = self.tuning.election * [1, 40, 160][rng.below(3) as usize] / 40;
@@ -276,26 +277,26 @@ impl Schedule {
     }
 
     /// The client, if any, that passes its token to `client` before this operation.
-    pub(crate) fn hands_on(&self, client: usize, operation: u32, clients: usize) -> Option<usize> {
+    pub(crate) fn token_source(&self, client: usize, operation: u32, clients: usize) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0x4a2d_0000 ^ (client as u64) << 32 ^ u64::from(operation));
         rng.chance(150_000).then(|| rng.below(clients as u64) as usize).filter(|other| *other != client % CLIENTS_MAX)
     }
 
-    /// How many operations clients are to do.
+    /// The total number of client operations.
     pub fn operations(&self) -> usize {
         let others = self.others.iter().flat_map(|group| &group.clients);
         self.clients.iter().chain(others).map(|client| client.operations.len()).sum()
     }
 
-    /// What is to change in a group; the first one is 0.
-    pub(crate) fn wishes_of(&mut self, group: usize) -> &mut Vec<Wish> {
+    /// The planned changes of a group; the first group is 0.
+    pub(crate) fn changes_of(&mut self, group: usize) -> &mut Vec<PlannedChange> {
         match group.checked_sub(1) {
             None => &mut self.wishes,
             Some(other) => &mut self.others[other].wishes,
         }
     }
 
-    /// The clients of a group; the first one is 0.
+    /// The clients of a group; the first group is 0.
     pub(crate) fn clients_of(&mut self, group: usize) -> &mut Vec<Client> {
         match group.checked_sub(1) {
             None => &mut self.clients,
@@ -303,7 +304,7 @@ impl Schedule {
         }
     }
 
-    /// Every group, the first one first.
+    /// All groups, in order.
     pub(crate) fn groups(&self) -> Vec<Group> {
         let &Self { strategy, sizes, ordering, keys, named, .. } = self;
         let (clients, wishes) = (self.clients.clone(), self.wishes.clone());
@@ -312,12 +313,12 @@ impl Schedule {
     }
 }
 
-/// Whether a protocol accepts custom quorum sizes. One that fixes its sizes is proved only for those.
-pub(crate) fn takes_sizes(strategy: &Strategy) -> bool {
+/// Whether a protocol accepts custom quorum sizes. A protocol with fixed sizes is proved correct only for those.
+pub(crate) fn accepts_custom_quorums(strategy: &Strategy) -> bool {
     !matches!((strategy.quorums)(ReplicaSet::first(3)).rule, QuorumRule::Counts { .. })
 }
 
-/// The clients of one group have so many numbers before those of the next begin.
+/// The size of each group's range of client numbers.
 pub(crate) const CLIENTS_MAX: usize = 256;
 
 /// A printed schedule lists its operations if it has at most this many.
@@ -327,7 +328,7 @@ impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { number, act, key, think, padding } = self;
         write!(f, "after {:>6} ms: {act:?} {number} of key {key}", think.as_millis())?;
-        if *padding > 0 { write!(f, ", {padding} bytes long") } else { Ok(()) }
+        if *padding > 0 { write!(f, ", {padding} bytes of padding") } else { Ok(()) }
     }
 }
 
@@ -336,7 +337,7 @@ impl fmt::Display for Schedule {
         let Self { strategy, replicas, ordering, tuning, .. } = self;
         write!(f, "{} of {replicas} replicas", strategy.traits.name)?;
         if self.spares > 0 {
-            write!(f, " and {} that stand by", self.spares)?;
+            write!(f, " and {} spares", self.spares)?;
         }
         writeln!(f, ", {ordering:?} order, {} keys", self.keys)?;
         if let Some((prepare, accept, fast)) = self.sizes {
@@ -344,34 +345,34 @@ impl fmt::Display for Schedule {
         }
         writeln!(f, "  election {:?}, heartbeat {:?}, healed at {:?}", tuning.election, tuning.heartbeat, self.healed)?;
         if self.reports_everything() {
-            writeln!(f, "  the state machine reports everything, not what changed")?;
+            writeln!(f, "  the state machine reports its full state instead of changes")?;
         }
         if self.late {
             writeln!(f, "  messages wait for restarts")?;
         }
         if tuning.session_ttl < SESSION_TTL {
-            writeln!(f, "  sessions end after {:?}", tuning.session_ttl)?;
+            writeln!(f, "  sessions expire after {:?}", tuning.session_ttl)?;
         }
         if !tuning.lead.is_empty() {
-            writeln!(f, "  machines {:?} are to lead, after a calm of {:?}", tuning.lead, tuning.lead_calm)?;
+            writeln!(f, "  preferred leaders: machines {:?}, with a hold-down period of {:?}", tuning.lead, tuning.lead_calm)?;
         }
-        let closely = self.operations() <= OPERATIONS_SHOWN;
-        self.clients.iter().enumerate().try_for_each(|(index, client)| show(f, index, client, closely))?;
+        let in_detail = self.operations() <= OPERATIONS_SHOWN;
+        self.clients.iter().enumerate().try_for_each(|(index, client)| write_client(f, index, client, in_detail))?;
         self.episodes.iter().try_for_each(|episode| writeln!(f, "  {episode}"))?;
-        self.wishes.iter().try_for_each(|wish| writeln!(f, "  {wish}"))?;
+        self.wishes.iter().try_for_each(|planned| writeln!(f, "  {planned}"))?;
         for (place, Group { strategy, ordering, keys, clients, wishes, .. }) in (1..).zip(&self.others) {
             writeln!(f, "  group {place}: {}, {ordering:?} order, {keys} keys", strategy.traits.name)?;
-            (place * CLIENTS_MAX..).zip(clients).try_for_each(|(index, client)| show(f, index, client, closely))?;
-            wishes.iter().try_for_each(|wish| writeln!(f, "  {wish}"))?;
+            (place * CLIENTS_MAX..).zip(clients).try_for_each(|(index, client)| write_client(f, index, client, in_detail))?;
+            wishes.iter().try_for_each(|planned| writeln!(f, "  {planned}"))?;
         }
         Ok(())
     }
 }
 
-fn show(f: &mut fmt::Formatter<'_>, index: usize, client: &Client, closely: bool) -> fmt::Result {
-    let kind = if client.session { "session" } else { "single shots" };
+fn write_client(f: &mut fmt::Formatter<'_>, index: usize, client: &Client, in_detail: bool) -> fmt::Result {
+    let kind = if client.session { "session" } else { "no session" };
     let place = if client.moves { "moving" } else { "staying" };
     writeln!(f, "  client c{index} at {}, {place}, {kind}: {} operations", client.home, client.operations.len())?;
-    let operations = client.operations.iter().filter(|_| closely);
+    let operations = client.operations.iter().filter(|_| in_detail);
     operations.into_iter().try_for_each(|operation| writeln!(f, "    {operation}"))
 }

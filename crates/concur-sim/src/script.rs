@@ -1,19 +1,23 @@
 //! `ScriptedRun` is a recorded run whose requests and faults come from the caller instead of a seed. The checkers still see every step.
 
 use crate::checkers::ledger::Violation;
-use crate::fault::apart;
-use crate::guard::guarded;
+use crate::fault::split_episode;
 use crate::observation::Observation;
 use crate::outcome::Verdict;
+use crate::panic_guard::catch_panic;
 use crate::recording::START;
-use crate::schedule::{self, Act, Operation, Options, Schedule};
+use crate::schedule::{self, Operation, OperationKind, Options, Schedule};
 use crate::world::World;
 use crate::world::client::Client;
 use concur_core::{Freshness, ReplicaId, ReplicaSet, Strategy};
 use concur_kv::Ordering;
 use std::time::Duration;
 
-/// A recorded run of one group that the caller drives. Every method returns the first violation that a checker finds.
+/// A recorded run of one group that the caller drives.
+///
+/// # Errors
+///
+/// Every fallible method returns the first violation that a checker finds.
 pub struct ScriptedRun<'a> {
     world: World<'a>,
 }
@@ -25,7 +29,7 @@ impl Schedule {
         let options = Options { replicas: Some(replicas), ordering: Some(Ordering::PerKey), faults: Vec::new(), ..Options::new(strategy) };
         let mut schedule = Self::draw(&options, seed);
         let Self { network, tuning, .. } = &mut schedule;
-        // The checker of read levels needs every operation to end later than it began.
+        // The read-level checker needs every operation to end later than it began.
         (network.jitter, network.loss_per_million, network.client) = (Duration::ZERO, 0, Duration::from_nanos(1));
         (tuning.step_max, tuning.sync, tuning.engine, tuning.batch_spacing) = Default::default();
         (tuning.window_max, tuning.batches_in_flight_max, tuning.unawaited_max) = (64, 1, 0);
@@ -38,6 +42,10 @@ impl Schedule {
 
 impl<'a> ScriptedRun<'a> {
     /// Starts the replicas of a schedule, usually a [quiet](Schedule::quiet) one.
+    ///
+    /// # Errors
+    ///
+    /// Returns a violation that occurs during startup.
     pub fn start(schedule: &'a Schedule) -> Result<Self, Violation> {
         let mut run = Self { world: World::new(schedule, false) };
         run.world.recorder = Some(Box::default());
@@ -50,17 +58,25 @@ impl<'a> ScriptedRun<'a> {
         self.world.now.since(START)
     }
 
-    /// Everything that has happened, in order.
+    /// All observations so far, in order.
     pub fn observations(&self) -> &[Observation] {
         self.world.recorder.as_ref().map_or(&[], |recorder| &recorder.observations)
     }
 
-    /// Lets time pass.
+    /// Advances virtual time.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violation.
     pub fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
         self.run_until(duration, |_| false).map(drop)
     }
 
-    /// Lets time pass until a new observation satisfies `is_awaited`, and returns it; `None` once `timeout` has passed.
+    /// Advances time until a new observation satisfies `is_awaited`, and returns it; `None` once `timeout` has passed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violation.
     pub fn run_until(
         &mut self,
         timeout: Duration,
@@ -82,20 +98,28 @@ impl<'a> ScriptedRun<'a> {
     pub fn add_client(&mut self) -> usize {
         let (election, group) = (self.world.schedule.tuning.election, &mut self.world.groups[0]);
         let idle = schedule::Client { home: ReplicaId(0), moves: false, session: false, operations: Vec::new() };
-        let mut client = Client::new(group.clients.len(), &idle, group.drawn.keys, election, Freshness::Eventual);
+        let mut client = Client::new(group.clients.len(), &idle, group.spec.keys, election, Freshness::Eventual);
         client.operations.clear();
         group.clients.push(client);
         group.clients.len() - 1
     }
 
     /// Has a client write a key at a replica. Returns the operation's name, which is also the value that it writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a violation, or if the client's previous operation is still pending.
     pub fn put(&mut self, client: usize, node: usize, key: u8) -> Result<String, Violation> {
-        self.request(client, node, key, Act::Put, Freshness::Eventual)
+        self.request(client, node, key, OperationKind::Put, Freshness::Eventual)
     }
 
     /// Has a client read a key at a replica, and returns the operation's name. The client retries a failed read at any replica.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a violation, or if the client's previous operation is still pending.
     pub fn get(&mut self, client: usize, node: usize, key: u8, level: Freshness) -> Result<String, Violation> {
-        self.request(client, node, key, if level == Freshness::Strong { Act::Get } else { Act::Peek }, level)
+        self.request(client, node, key, if level == Freshness::Strong { OperationKind::Get } else { OperationKind::Peek }, level)
     }
 
     /// Cuts a machine's power. Its peers get no hint and have to detect the failure by timeout.
@@ -114,14 +138,18 @@ impl<'a> ScriptedRun<'a> {
     /// Cuts the links between a machine and all others, or restores them. Clients still reach it.
     pub fn set_isolated(&mut self, node: usize, isolated: bool) -> Result<(), Violation> {
         self.perform(|world| {
-            let places: Vec<usize> = (0..world.nodes.len()).collect();
-            world.links.cut(&apart(ReplicaSet::EMPTY.with(ReplicaId(node as u8))), &places, isolated);
-            world.note_cuts();
+            let positions: Vec<usize> = (0..world.nodes.len()).collect();
+            world.links.cut(&split_episode(ReplicaSet::EMPTY.with(ReplicaId(node as u8))), &positions, isolated);
+            world.update_leader_reachability();
             Ok(())
         })
     }
 
     /// Checks the clients' histories, and returns the observations.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a history violates an invariant, or if a checker runs out of budget.
     pub fn finish(mut self) -> Result<Vec<Observation>, Violation> {
         match self.world.finish_with(|_| Ok(())).verdict {
             Verdict::Valid => Ok(self.world.recorder.map(|recorder| recorder.observations).unwrap_or_default()),
@@ -130,7 +158,7 @@ impl<'a> ScriptedRun<'a> {
         }
     }
 
-    fn request(&mut self, index: usize, node: usize, key: u8, act: Act, level: Freshness) -> Result<String, Violation> {
+    fn request(&mut self, index: usize, node: usize, key: u8, kind: OperationKind, level: Freshness) -> Result<String, Violation> {
         // A reply that a replica has just sent may still be in the queue.
         self.run_for(self.world.schedule.network.client)?;
         let client = &mut self.world.groups[0].clients[index];
@@ -138,14 +166,14 @@ impl<'a> ScriptedRun<'a> {
             return Err(Violation::new("script", format!("client c{index} still waits for its previous operation")));
         }
         let number = client.operations.len() as u32;
-        client.operations.push(Operation { number, act, key, think: Duration::ZERO, padding: 0 });
+        client.operations.push(Operation { number, act: kind, key, think: Duration::ZERO, padding: 0 });
         (client.home, client.freshness) = (ReplicaId(node as u8), level);
-        self.perform(|world| world.act(0, index))?;
+        self.perform(|world| world.advance_client(0, index))?;
         Ok(crate::requests::OpId { client: index as u16, number }.to_string())
     }
 
     fn perform(&mut self, action: impl FnOnce(&mut World<'a>) -> Result<(), Violation>) -> Result<(), Violation> {
-        let result = guarded(|| action(&mut self.world));
+        let result = catch_panic(|| action(&mut self.world));
         self.world.record_environment();
         result?
     }

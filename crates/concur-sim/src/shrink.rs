@@ -1,4 +1,4 @@
-//! Shrinks a failing run: leaves out episodes, groups, wishes, clients and operations as long as the run fails in the same way.
+//! Shrinks a failing run: removes episodes, groups, planned changes, clients and operations as long as the same violation occurs.
 
 use crate::outcome::{Outcome, Verdict};
 use crate::run::{run, run_traced};
@@ -6,43 +6,43 @@ use crate::schedule::Schedule;
 use crate::world::trace::Trace;
 use std::time::{Duration, Instant};
 
-/// A small run that fails as a larger one did.
+/// A reduced run that fails in the same way as the original.
 #[derive(Debug, Clone)]
-pub struct Shrunk {
-    /// What is left.
+pub struct ShrinkResult {
+    /// The reduced schedule.
     pub schedule: Schedule,
-    /// How it ends.
+    /// Its outcome.
     pub outcome: Outcome,
-    /// The last events of a run.
+    /// Its last events.
     pub trace: Trace,
-    /// How many runs it took.
+    /// The number of runs that shrinking took.
     pub runs: u64,
 }
 
 /// Shrinks a run that fails, for at most `budget` of real time. `None` if it does not fail.
-pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<Shrunk> {
-    let kind = kind(&run(schedule))?;
-    let mut shrinking = Shrinking { best: schedule.clone(), kind, until: Instant::now() + budget, runs: 1 };
-    shrinking.ends();
+pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
+    let kind = failure_kind(&run(schedule))?;
+    let mut shrinker = Shrinker { best: schedule.clone(), failure_kind: kind, deadline: Instant::now() + budget, runs: 1 };
+    shrinker.truncate_clients();
     loop {
-        let before = size(&shrinking.best);
-        shrinking.episodes();
-        shrinking.groups();
-        for group in 0..=shrinking.best.others.len() {
-            shrinking.wishes(group);
-            shrinking.clients(group);
-            shrinking.operations(group);
+        let before = size(&shrinker.best);
+        shrinker.remove_episodes();
+        shrinker.remove_groups();
+        for group in 0..=shrinker.best.others.len() {
+            shrinker.remove_changes(group);
+            shrinker.remove_clients(group);
+            shrinker.remove_operations(group);
         }
-        shrinking.surroundings();
-        if size(&shrinking.best) == before || shrinking.is_over() {
+        shrinker.simplify_environment();
+        if size(&shrinker.best) == before || shrinker.is_out_of_time() {
             break;
         }
     }
-    let (outcome, trace) = run_traced(&shrinking.best);
-    Some(Shrunk { schedule: shrinking.best, outcome, trace, runs: shrinking.runs })
+    let (outcome, trace) = run_traced(&shrinker.best);
+    Some(ShrinkResult { schedule: shrinker.best, outcome, trace, runs: shrinker.runs })
 }
 
-fn kind(outcome: &Outcome) -> Option<&'static str> {
+fn failure_kind(outcome: &Outcome) -> Option<&'static str> {
     match &outcome.verdict {
         Verdict::Valid => None,
         Verdict::Violated(violation) => Some(violation.kind),
@@ -52,107 +52,107 @@ fn kind(outcome: &Outcome) -> Option<&'static str> {
 
 fn size(schedule: &Schedule) -> (usize, usize, usize, usize) {
     let groups = schedule.groups();
-    let wishes: usize = groups.iter().map(|group| group.wishes.len()).sum();
+    let changes: usize = groups.iter().map(|group| group.wishes.len()).sum();
     let clients = groups.iter().map(|group| group.clients.len()).sum();
-    (schedule.episodes.len(), groups.len() + wishes, clients, schedule.operations())
+    (schedule.episodes.len(), groups.len() + changes, clients, schedule.operations())
 }
 
-struct Shrinking {
+struct Shrinker {
     best: Schedule,
-    kind: &'static str,
-    until: Instant,
+    failure_kind: &'static str,
+    deadline: Instant,
     runs: u64,
 }
 
-impl Shrinking {
-    fn is_over(&self) -> bool {
-        Instant::now() >= self.until
+impl Shrinker {
+    fn is_out_of_time(&self) -> bool {
+        Instant::now() >= self.deadline
     }
 
-    /// Keeps a smaller schedule if it fails as well.
-    fn offer(&mut self, smaller: Schedule) -> bool {
-        if self.is_over() {
+    /// Keeps a smaller schedule if it fails in the same way.
+    fn try_candidate(&mut self, smaller: Schedule) -> bool {
+        if self.is_out_of_time() {
             return false;
         }
         self.runs += 1;
-        let fails = kind(&run(&smaller)) == Some(self.kind);
+        let fails = failure_kind(&run(&smaller)) == Some(self.failure_kind);
         if fails {
             self.best = smaller;
         }
         fails
     }
 
-    /// Keeps only the first operations of every client. Otherwise the other steps may trade an early failure for a late one, which needs
-    /// all operations before it to come at its moment.
-    fn ends(&mut self) {
+    /// Keeps only the first operations of every client. Without this, the other passes may trade an early failure for a late one that
+    /// depends on the timing of all operations before it.
+    fn truncate_clients(&mut self) {
         for kept in (0..).map(|power| 1 << power) {
             let mut smaller = self.best.clone();
             for group in 0..=smaller.others.len() {
                 smaller.clients_of(group).iter_mut().for_each(|client| client.operations.truncate(kept));
             }
-            if size(&smaller) == size(&self.best) || self.offer(smaller) {
+            if size(&smaller) == size(&self.best) || self.try_candidate(smaller) {
                 return;
             }
         }
     }
 
-    fn episodes(&mut self) {
+    fn remove_episodes(&mut self) {
         let mut index = 0;
         while index < self.best.episodes.len() {
             let mut smaller = self.best.clone();
             smaller.episodes.remove(index);
-            if !self.offer(smaller) {
+            if !self.try_candidate(smaller) {
                 index += 1;
             }
         }
     }
 
-    /// Leaves out other groups than the first.
-    fn groups(&mut self) {
+    /// Removes groups other than the first.
+    fn remove_groups(&mut self) {
         let mut index = 0;
         while index < self.best.others.len() {
             let mut smaller = self.best.clone();
             smaller.others.remove(index);
-            if !self.offer(smaller) {
+            if !self.try_candidate(smaller) {
                 index += 1;
             }
         }
     }
 
-    fn wishes(&mut self, group: usize) {
+    fn remove_changes(&mut self, group: usize) {
         let mut index = 0;
-        while index < self.best.wishes_of(group).len() {
+        while index < self.best.changes_of(group).len() {
             let mut smaller = self.best.clone();
-            smaller.wishes_of(group).remove(index);
-            if !self.offer(smaller) {
+            smaller.changes_of(group).remove(index);
+            if !self.try_candidate(smaller) {
                 index += 1;
             }
         }
     }
 
-    fn clients(&mut self, group: usize) {
+    fn remove_clients(&mut self, group: usize) {
         let mut index = 0;
         while index < self.best.clients_of(group).len() && self.best.clients_of(group).len() > 1 {
             let mut smaller = self.best.clone();
             smaller.clients_of(group).remove(index);
-            if !self.offer(smaller) {
+            if !self.try_candidate(smaller) {
                 index += 1;
             }
         }
     }
 
-    /// Leaves out runs of operations, ever shorter ones.
-    fn operations(&mut self, group: usize) {
+    /// Removes ranges of operations, halving their length each time.
+    fn remove_operations(&mut self, group: usize) {
         for client in 0..self.best.clients_of(group).len() {
             let mut length = self.best.clients_of(group)[client].operations.len();
-            while length > 0 && !self.is_over() {
+            while length > 0 && !self.is_out_of_time() {
                 let mut start = 0;
                 while start < self.best.clients_of(group)[client].operations.len() {
                     let mut smaller = self.best.clone();
                     let operations = &mut smaller.clients_of(group)[client].operations;
                     let end = (start + length).min(operations.len());
                     operations.drain(start..end);
-                    if !self.offer(smaller) {
+                    if !self.try_candidate(smaller) {
                         start += length;
                     }
                 }
@@ -161,8 +161,8 @@ impl Shrinking {
         }
     }
 
-    fn surroundings(&mut self) {
-        let simpler: [fn(&mut Schedule); 9] = [
+    fn simplify_environment(&mut self) {
+        let simplifications: [fn(&mut Schedule); 9] = [
             |schedule| schedule.network.loss_per_million = 0,
             |schedule| schedule.network.jitter = Duration::ZERO,
             |schedule| schedule.tuning.step_max = Duration::ZERO,
@@ -173,10 +173,10 @@ impl Shrinking {
             |schedule| schedule.late = false,
             |schedule| schedule.tuning.absence_max = None,
         ];
-        for simplify in simpler {
+        for simplify in simplifications {
             let mut smaller = self.best.clone();
             simplify(&mut smaller);
-            self.offer(smaller);
+            self.try_candidate(smaller);
         }
     }
 }

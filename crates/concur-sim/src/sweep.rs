@@ -3,32 +3,32 @@
 use crate::checkers::ledger::Violation;
 use crate::coverage::Coverage;
 use crate::outcome::{Outcome, Verdict};
-use crate::report::replay_line;
+use crate::report::replay_command;
 use crate::run::run;
 use crate::schedule::{Options, Schedule};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// What is swept.
+/// The parameters of a sweep.
 #[derive(Debug, Clone)]
-pub struct Sweeping {
-    /// What seeds are drawn with.
+pub struct SweepConfig {
+    /// The options for drawing each schedule.
     pub options: Options,
     /// The first seed.
     pub first: u64,
-    /// How many.
+    /// The number of seeds.
     pub seeds: u64,
-    /// On how many threads.
+    /// The number of threads.
     pub threads: usize,
-    /// One seed in so many is run twice, and must give the same bytes; 0 is none.
+    /// One seed in this many is run twice and must give the same fingerprint; 0 disables that check.
     pub twice_every: u64,
-    /// Stop at so many failures.
+    /// The sweep stops after this many failures.
     pub failures_max: usize,
 }
 
-impl Sweeping {
-    /// So many seeds, on all cores; one in 64 is run twice, and ten failures are enough.
+impl SweepConfig {
+    /// A sweep of `seeds` seeds on all cores. It runs one seed in 64 twice, and stops after ten failures.
     pub fn new(options: Options, first: u64, seeds: u64) -> Self {
         let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self { options, first, seeds, threads, twice_every: 64, failures_max: 10 }
@@ -40,48 +40,48 @@ impl Sweeping {
 pub struct Failure {
     /// The seed.
     pub seed: u64,
-    /// The promise that was broken; `None` if a checker could not tell.
+    /// The violation; `None` if a checker was inconclusive.
     pub violation: Option<Violation>,
     /// A description of the failure.
     pub message: String,
-    /// The line that replays it.
+    /// The command that replays it.
     pub replay: String,
 }
 
-/// What a sweep shows.
+/// The result of a sweep.
 #[derive(Debug, Clone, Default)]
 pub struct Sweep {
-    /// What was covered.
+    /// The coverage of faults and transitions.
     pub coverage: Coverage,
     /// Seeds that failed, in order.
     pub failures: Vec<Failure>,
-    /// Operations that clients completed.
+    /// The number of completed client operations.
     pub completed: u64,
     /// The number of events.
     pub events: u64,
-    /// Virtual time, all runs together.
+    /// The total virtual time of all runs.
     pub virtual_time: Duration,
-    /// Real time.
+    /// The elapsed real time.
     pub took: Duration,
-    /// A hash over all runs, whatever the order in which they ran.
+    /// A hash of all runs, independent of the order in which they ran.
     pub fingerprint: u64,
 }
 
-/// How far a sweep is.
+/// The progress of a sweep.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
-    /// Seeds that are done.
+    /// The number of finished seeds.
     pub done: u64,
-    /// Of how many.
+    /// The total number of seeds.
     pub seeds: u64,
     /// Failures so far.
     pub failures: u64,
-    /// How long it has taken.
+    /// The elapsed real time.
     pub took: Duration,
 }
 
 /// Runs the seeds; `progress` is called a few times a second.
-pub fn sweep(sweeping: &Sweeping, mut progress: impl FnMut(Progress)) -> Sweep {
+pub fn sweep(config: &SweepConfig, mut progress: impl FnMut(Progress)) -> Sweep {
     let started = Instant::now();
     let (next, done, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let stop = AtomicBool::new(false);
@@ -91,24 +91,24 @@ pub fn sweep(sweeping: &Sweeping, mut progress: impl FnMut(Progress)) -> Sweep {
             let mut part = Sweep::default();
             while !stop.load(Ordering::Relaxed) {
                 let index = next.fetch_add(1, Ordering::Relaxed);
-                if index >= sweeping.seeds {
+                if index >= config.seeds {
                     break;
                 }
                 let before = part.failures.len();
-                part.run(sweeping, sweeping.first + index);
+                part.run_seed(config, config.first + index);
                 let new = (part.failures.len() - before) as u64;
                 let failures = failed.fetch_add(new, Ordering::Relaxed) + new;
-                if failures >= sweeping.failures_max as u64 {
+                if failures >= config.failures_max as u64 {
                     stop.store(true, Ordering::Relaxed);
                 }
                 done.fetch_add(1, Ordering::Relaxed);
             }
             total.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).join(part);
         };
-        let workers: Vec<_> = (0..sweeping.threads.max(1)).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..config.threads.max(1)).map(|_| scope.spawn(work)).collect();
         while workers.iter().any(|worker| !worker.is_finished()) {
             let (done, failures) = (done.load(Ordering::Relaxed), failed.load(Ordering::Relaxed));
-            progress(Progress { done, seeds: sweeping.seeds, failures, took: started.elapsed() });
+            progress(Progress { done, seeds: config.seeds, failures, took: started.elapsed() });
             std::thread::park_timeout(Duration::from_millis(if done < 50 { 20 } else { 200 }));
         }
     });
@@ -119,16 +119,16 @@ pub fn sweep(sweeping: &Sweeping, mut progress: impl FnMut(Progress)) -> Sweep {
 }
 
 impl Sweep {
-    fn run(&mut self, sweeping: &Sweeping, seed: u64) {
-        let schedule = Schedule::draw(&sweeping.options, seed);
+    fn run_seed(&mut self, config: &SweepConfig, seed: u64) {
+        let schedule = Schedule::draw(&config.options, seed);
         let outcome = run(&schedule);
-        let again = sweeping.twice_every > 0 && seed.is_multiple_of(sweeping.twice_every);
-        if again && run(&schedule).fingerprint != outcome.fingerprint {
+        let runs_twice = config.twice_every > 0 && seed.is_multiple_of(config.twice_every);
+        if runs_twice && run(&schedule).fingerprint != outcome.fingerprint {
             let violation = Violation::new("determinism", "two runs of one seed differ");
-            self.fail(sweeping, seed, Verdict::Violated(violation));
+            self.record_verdict(config, seed, Verdict::Violated(violation));
         }
         self.add(seed, &outcome);
-        self.fail(sweeping, seed, outcome.verdict);
+        self.record_verdict(config, seed, outcome.verdict);
     }
 
     fn add(&mut self, seed: u64, outcome: &Outcome) {
@@ -139,8 +139,8 @@ impl Sweep {
         self.fingerprint = self.fingerprint.wrapping_add(outcome.fingerprint.rotate_left((seed % 64) as u32));
     }
 
-    fn fail(&mut self, sweeping: &Sweeping, seed: u64, verdict: Verdict) {
-        self.failures.extend(Failure::of(&sweeping.options, seed, verdict));
+    fn record_verdict(&mut self, config: &SweepConfig, seed: u64, verdict: Verdict) {
+        self.failures.extend(Failure::of(&config.options, seed, verdict));
     }
 
     fn join(&mut self, other: Sweep) {
@@ -152,16 +152,16 @@ impl Sweep {
         self.fingerprint = self.fingerprint.wrapping_add(other.fingerprint);
     }
 
-    /// Seeds a second.
+    /// Seeds per second.
     pub fn rate(&self) -> f64 {
         self.coverage.seeds as f64 / self.took.as_secs_f64().max(1e-9)
     }
 }
 
 impl Failure {
-    /// A seed whose verdict is not that it is valid.
+    /// The failure for a verdict; `None` if the verdict is valid.
     pub(crate) fn of(options: &Options, seed: u64, verdict: Verdict) -> Option<Self> {
-        let replay = replay_line(options, seed);
+        let replay = replay_command(options, seed);
         match verdict {
             Verdict::Valid => None,
             Verdict::Violated(violation) => Some(Self { seed, message: violation.to_string(), violation: Some(violation), replay }),

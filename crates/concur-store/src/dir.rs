@@ -1,26 +1,26 @@
-//! The data directory of a node: its owner, its lock and its files.
+//! A node's data directory: its identity, its lock and its files.
 //!
 //! ```text
-//! lock         the process that owns the directory holds the operating system's lock on this file
-//! identity     cluster, node, incarnation, how often the node was started, what else must be there; text, with a checksum
+//! lock         the owning process holds an OS lock on this file
+//! identity     cluster, node, incarnation, boot count and markers; text, with a checksum
 //! log/         segments of the write-ahead log
-//! newest-N     names the newest of them
+//! newest-N     records the number of the newest segment
 //! state.redb   applied state
 //! reserve      reserved space, released when the disk is full
-//! and small files of the program that uses the directory
+//! and small files written by the server
 //! ```
 //!
-//! Peers refuse a member that returns with a lower *incarnation* or *boot count* than they have seen, because its disk was replaced or
-//! restored and lacks the member's latest votes. So each opening first increments the boot count, durably. The incarnation is set once,
-//! when the directory is created, and must be higher than that of the disk that it replaces; the wall clock serves for that.
+//! Peers reject a member that returns with a lower *incarnation* or *boot count* than they have seen, because its disk was replaced or
+//! restored and lacks the member's latest votes. So each open first increments the boot count durably. The incarnation is set once, when
+//! the directory is created, and must be higher than that of the disk that it replaces; the wall clock provides it.
 //!
-//! A small file is written whole under another name, synced and renamed, and the directory is synced. So after a crash it has its old
-//! content or the new one. If the identity is missing while a log is there, the directory is damaged, not new.
+//! Small files are replaced atomically: written under a temporary name, synced and renamed, followed by a directory sync. After a crash, a
+//! file has either its old or its new content. If the identity is missing while a log exists, the directory is damaged, not new.
 //!
-//! After its first lines the identity has notes, which say what else must be in the directory. Older programs ignore these lines and drop
-//! them when they write the file. Then the facts are unknown, and are noted again.
+//! After its fixed lines, the identity has *markers*, which record what else the directory must contain. Older releases ignore the markers
+//! and drop them when they rewrite the file. The facts are then unknown until the markers are set again.
 //!
-//! These locks do not work between machines that share a directory over a network, so keep the data directory on a local disk.
+//! The lock does not work across machines that share a network file system, so keep the data directory on a local disk.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -31,23 +31,22 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use crate::files::{create_private_directory, create_private_file, private_options, sync_directory};
-use crate::log::{FileDisk, LogIdentity, LogOptions, files::forget_names};
-use crate::reserve::make_room;
+use crate::log::{FileDisk, LogIdentity, LogOptions, file_disk::remove_newest_markers};
+use crate::reserve::free_space_for_startup;
 
-/// The directory format that this program writes, and the newest that it reads.
+/// The directory format that this release writes, and the newest that it reads.
 pub const FORMAT_VERSION: u32 = 1;
 
 const FIRST_LINE: &str = "concur data directory";
-/// The lines of an identity that every program writes.
+/// The number of identity lines that every release writes.
 const IDENTITY_LINES: usize = 9;
-/// The possible notes: the newest segment of the log has a name; there is a state; and, for the program that uses the directory, whether
-/// this disk joined a cluster, and the checksum of the system's description. Other notes are dropped, since nobody here would keep them up
-/// to date.
-pub const NOTES: [&str; 4] = [NAMES, STATE, "joined", "system"];
-const NAMES: &str = "names";
-const STATE: &str = "state";
+/// The known markers: the newest log segment is recorded; applied state exists; and, for the server, whether this disk joined a cluster and
+/// the checksum of the System's description. Other markers are dropped, since this release would not keep them up to date.
+pub const MARKERS: [&str; 4] = [NAMES_MARKER, STATE_MARKER, "joined", "system"];
+const NAMES_MARKER: &str = "names";
+const STATE_MARKER: &str = "state";
 const NAME_BYTES_MAX: usize = 255;
-/// The largest identity file; a larger one was not written by this program.
+/// The maximum size of an identity file. Concur never writes a larger one.
 const IDENTITY_BYTES_MAX: u64 = 64 << 10;
 
 /// The node that opens a directory.
@@ -55,16 +54,16 @@ const IDENTITY_BYTES_MAX: u64 = 64 << 10;
 pub struct Owner {
     /// The cluster.
     pub cluster: u64,
-    /// The node's number in the cluster.
+    /// The node id.
     pub node: u64,
-    /// The node's name, for people: at most 255 bytes, no control characters.
+    /// The node's display name: at most 255 bytes, no control characters.
     pub name: String,
     /// The incarnation for a new directory. It must be higher than any that this node had before.
     pub incarnation: u64,
     /// A random number for a new directory, which seeds the log's checksums.
     pub salt: u64,
     /// The feature level of the groups that are founded with a new directory.
-    pub level: u32,
+    pub feature_level: u32,
 }
 
 /// The identity of a directory.
@@ -72,27 +71,27 @@ pub struct Owner {
 pub struct Identity {
     /// The cluster.
     pub cluster: u64,
-    /// The node's number in the cluster.
+    /// The node id.
     pub node: u64,
     /// The node's name when the directory was created.
     pub name: String,
     /// The incarnation of this disk.
     pub incarnation: u64,
-    /// How often the directory was opened, this time included.
-    pub boots: u64,
+    /// The number of times the directory was opened, including this one.
+    pub boot_count: u64,
     /// Seeds the log's checksums.
     pub salt: u64,
-    /// Whether a log was created here; then a missing log is a loss.
+    /// Whether a log was created here, in which case a missing log means data loss.
     pub has_log: bool,
-    /// The feature level when the directory was created; 0 if the program knew no levels.
-    pub level: u32,
+    /// The feature level when the directory was created; 0 if the release had no feature levels.
+    pub feature_level: u32,
 }
 
-/// Why a data directory cannot be used. Each message says what to do.
+/// An error in using a data directory. Each message gives the next step.
 #[derive(Debug, Error)]
 pub enum DirError {
     /// There is no data directory.
-    #[error("{} holds no data of a node. Name the directory that the node was started with", path.display())]
+    #[error("{} is not a node's data directory. Specify the directory that the node was started with", path.display())]
     Missing {
         /// The directory.
         path: PathBuf,
@@ -100,7 +99,7 @@ pub enum DirError {
 
     /// Another process has the directory open.
     #[error(
-        "{} is in use by another concur process. Stop that process, or give this one a data directory of its own",
+        "{} is in use by another concur process. Stop that process, or give this one its own data directory",
         path.display()
     )]
     Locked {
@@ -114,51 +113,51 @@ pub enum DirError {
          Start the node with its own data directory, or an empty one if it is new",
         path.display()
     )]
-    Foreign {
+    WrongOwner {
         /// The directory.
         path: PathBuf,
-        /// The number of its node.
+        /// The id of the node that owns it.
         found_node: u64,
-        /// The name of its node.
+        /// The name of the node that owns it.
         found_name: String,
-        /// Its cluster.
+        /// The owner's cluster.
         found_cluster: u64,
-        /// The number of the node that opened it.
+        /// The id of the node that tried to open it.
         node: u64,
         /// That node's cluster.
         cluster: u64,
     },
 
-    /// A newer program wrote it.
-    #[error("{} has format {found}, and this program reads up to {FORMAT_VERSION}. Start a newer concur on it", path.display())]
-    Newer {
+    /// A newer release wrote the directory.
+    #[error("{} has format {found}, but this release reads formats up to {FORMAT_VERSION}. Start a newer concur on it", path.display())]
+    NewerFormat {
         /// The directory.
         path: PathBuf,
         /// Its format.
         found: u32,
     },
 
-    /// Its identity cannot be read.
+    /// The identity file is missing or corrupt.
     #[error(
-        "{} is damaged: {what}. How often this node was started, and so what it has promised, is no longer known. Move the directory \
-         away and let the node join again with an empty one: it is rebuilt from its peers",
+        "{} is damaged: {what}. This node's boot count is lost, so its past votes cannot be trusted. Move the directory \
+             away and let the node rejoin with an empty one: it is rebuilt from its peers",
         path.display()
     )]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         what: &'static str,
     },
 
     /// The owner's name cannot be stored.
-    #[error("a node's name has at most {NAME_BYTES_MAX} bytes and no control characters: {name:?}")]
-    Name {
+    #[error("a node name must have at most {NAME_BYTES_MAX} bytes and no control characters: {name:?}")]
+    InvalidName {
         /// The name.
         name: String,
     },
 
-    /// An operation of the operating system failed.
+    /// An I/O operation failed.
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
         /// The operation.
@@ -175,56 +174,65 @@ pub enum DirError {
 pub struct DataDir {
     root: PathBuf,
     identity: Identity,
-    /// The notes, by name.
-    notes: BTreeMap<&'static str, String>,
-    /// Keeps the lock.
+    /// The markers, by name.
+    markers: BTreeMap<&'static str, String>,
+    /// Holds the lock.
     _lock: File,
 }
 
 impl DataDir {
-    /// Opens a directory, or creates it, and counts the start.
+    /// Opens or creates a directory, and increments its boot count.
     pub fn open(root: impl Into<PathBuf>, owner: &Owner) -> Result<DataDir, DirError> {
-        Self::open_after(root, owner, |_| Ok(()))
+        Self::open_with_init(root, owner, |_| Ok(()))
     }
 
-    /// Opens a directory. If it creates one, `first` writes what must be there before anything marks it as a data directory.
-    pub fn open_after(root: impl Into<PathBuf>, owner: &Owner, first: impl FnOnce(&Path) -> io::Result<()>) -> Result<DataDir, DirError> {
+    /// Like [`open`](Self::open). For a new directory, `first` writes the files that must exist before the identity does.
+    pub fn open_with_init(
+        root: impl Into<PathBuf>,
+        owner: &Owner,
+        first: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<DataDir, DirError> {
         let root = root.into();
         check_name(&owner.name)?;
         create_directory(&root)?;
         let lock = lock(&root)?;
-        make_room(&root)?;
+        free_space_for_startup(&root)?;
         let path = root.join("identity");
-        let (identity, notes) = match read_identity(&path)? {
-            Some((found, notes)) => (check_owner(&root, owner, found)?, notes),
+        let (identity, markers) = match read_identity(&path)? {
+            Some((found, markers)) => (check_owner(&root, owner, found)?, markers),
             None => {
-                let identity = first_identity(&root, owner)?;
+                let identity = new_identity(&root, owner)?;
                 first(&root).map_err(io_error("begin", &root))?;
                 (identity, BTreeMap::new())
             }
         };
         create_directory(&root.join("log"))?;
-        Self::start(root, identity, notes, lock)
+        Self::record_boot(root, identity, markers, lock)
     }
 
-    /// Counts the start.
-    fn start(root: PathBuf, mut identity: Identity, mut notes: BTreeMap<&'static str, String>, lock: File) -> Result<DataDir, DirError> {
-        if notes.insert(NAMES, "kept".into()).is_none() {
-            // An older program may have written newer segments since these names were given.
-            forget_names(&root).map_err(io_error("clean", &root))?;
+    /// Increments the boot count durably.
+    fn record_boot(
+        root: PathBuf,
+        mut identity: Identity,
+        mut markers: BTreeMap<&'static str, String>,
+        lock: File,
+    ) -> Result<DataDir, DirError> {
+        if markers.insert(NAMES_MARKER, "kept".into()).is_none() {
+            // An older release may have created newer segments since the newest one was recorded.
+            remove_newest_markers(&root).map_err(io_error("clean", &root))?;
         }
-        identity.boots += 1;
-        let dir = DataDir { root, identity, notes, _lock: lock };
+        identity.boot_count += 1;
+        let dir = DataDir { root, identity, markers, _lock: lock };
         dir.write_identity()?;
         Ok(dir)
     }
 
-    /// The identity of a directory, if there is one. Opens and counts nothing.
-    pub fn identity_of(root: &Path) -> Result<Option<Identity>, DirError> {
+    /// Reads a directory's identity, if it has one, without locking it or counting a boot.
+    pub fn peek_identity(root: &Path) -> Result<Option<Identity>, DirError> {
         Ok(read_identity(&root.join("identity"))?.map(|(identity, _)| identity))
     }
 
-    /// Opens an existing directory, whoever owns it, and counts the start.
+    /// Opens an existing directory without checking its owner, and increments its boot count.
     pub fn open_existing(root: impl Into<PathBuf>) -> Result<DataDir, DirError> {
         let root = root.into();
         let path = root.join("identity");
@@ -233,9 +241,9 @@ impl DataDir {
             return Err(missing());
         }
         let lock = lock(&root)?;
-        make_room(&root)?;
-        let (identity, notes) = read_identity(&path)?.ok_or_else(missing)?;
-        Self::start(root, identity, notes, lock)
+        free_space_for_startup(&root)?;
+        let (identity, markers) = read_identity(&path)?.ok_or_else(missing)?;
+        Self::record_boot(root, identity, markers, lock)
     }
 
     /// The path of the directory.
@@ -243,15 +251,15 @@ impl DataDir {
         &self.root
     }
 
-    /// Its identity.
+    /// The directory's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// A file with keys and values that other users can read, if there is one. Earlier releases left the mode to the umask.
-    pub fn exposed_file(&self) -> Option<PathBuf> {
+    /// Finds a data file that other OS users can read. Older releases left the mode to the umask.
+    pub fn find_exposed_file(&self) -> Option<PathBuf> {
         let mode = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
-        // Each class of users needs to search the directories and to read the file.
+        // To read the file, a class of users also needs search permission on the directories.
         let readers =
             |directories: &[&Path], file: &Path| directories.iter().fold(mode(file) >> 2 & 0o011, |classes, path| classes & mode(path));
         let log = self.log_directory();
@@ -265,9 +273,9 @@ impl DataDir {
         self.root.join("log")
     }
 
-    /// The log's segments. The name of the newest one is kept in this directory.
+    /// Opens the log's disk. The number of the newest segment is recorded in the data directory.
     pub fn log_disk(&self) -> Result<FileDisk, DirError> {
-        let disk = FileDisk::open(self.log_directory()).and_then(|disk| disk.naming_in(&self.root));
+        let disk = FileDisk::open(self.log_directory()).and_then(|disk| disk.with_marker_directory(&self.root));
         disk.map_err(io_error("open", &self.log_directory()))
     }
 
@@ -286,8 +294,8 @@ impl DataDir {
         }
     }
 
-    /// Notes durably that there is a log. Call it once the log is open, before anything in it counts.
-    pub fn note_log(&mut self) -> Result<(), DirError> {
+    /// Records durably that a log exists. Call this once the log is open, before relying on any record in it.
+    pub fn mark_log_created(&mut self) -> Result<(), DirError> {
         if !self.identity.has_log {
             self.identity.has_log = true;
             self.write_identity()?;
@@ -295,50 +303,50 @@ impl DataDir {
         Ok(())
     }
 
-    /// Notes durably that there is a state. From then on a missing state is a loss.
-    pub fn note_state(&mut self) -> Result<(), DirError> {
-        self.note(STATE, "kept")
+    /// Records durably that applied state exists. From then on, missing state means data loss.
+    pub fn mark_state_created(&mut self) -> Result<(), DirError> {
+        self.set_marker(STATE_MARKER, "kept")
     }
 
-    /// Writes one of the [notes](NOTES) durably.
-    pub fn note(&mut self, what: &'static str, value: &str) -> Result<(), DirError> {
-        assert!(NOTES.contains(&what), "{what} is no known note, so it would not be read again");
-        assert!(!value.contains('\n'), "a note must be one line");
-        if self.noted(what) == Some(value) {
+    /// Sets one of the [markers](MARKERS) durably.
+    pub fn set_marker(&mut self, what: &'static str, value: &str) -> Result<(), DirError> {
+        assert!(MARKERS.contains(&what), "{what} is not a known marker, so it would not be read back");
+        assert!(!value.contains('\n'), "a marker must be one line");
+        if self.marker(what) == Some(value) {
             return Ok(());
         }
-        let before = self.notes.insert(what, value.to_owned());
+        let previous = self.markers.insert(what, value.to_owned());
         let written = self.write_identity();
         if written.is_err() {
-            // The next call tries again.
-            match before {
-                Some(before) => drop(self.notes.insert(what, before)),
-                None => drop(self.notes.remove(what)),
+            // Roll back, so that the next call retries the write.
+            match previous {
+                Some(previous) => drop(self.markers.insert(what, previous)),
+                None => drop(self.markers.remove(what)),
             }
         }
         written
     }
 
-    /// The value of a note; `None` if it is not known.
-    pub fn noted(&self, what: &str) -> Option<&str> {
-        self.notes.get(what).map(String::as_str)
+    /// The value of a marker; `None` if it is not set.
+    pub fn marker(&self, what: &str) -> Option<&str> {
+        self.markers.get(what).map(String::as_str)
     }
 
-    /// Whether there was a state that is now missing or empty. If an older program noted nothing, a
-    /// [shortened](crate::log::Recovered::shortened) log proves that there was a state.
-    pub fn lost_state(&self, log_shortened: bool) -> bool {
+    /// Whether applied state existed and is now missing or empty. If an older release set no marker, a
+    /// [truncated](crate::log::RecoveredLog::truncated) log proves that it existed.
+    pub fn is_state_lost(&self, log_truncated: bool) -> bool {
         let empty = fs::metadata(self.state_file()).map_or(true, |metadata| metadata.len() == 0);
-        empty && (self.noted(STATE).is_some() || log_shortened)
+        empty && (self.marker(STATE_MARKER).is_some() || log_truncated)
     }
 
     fn write_identity(&self) -> Result<(), DirError> {
         let path = self.root.join("identity");
-        write_whole(&path, encode_identity(&self.identity, &self.notes).as_bytes()).map_err(io_error("write", &path))
+        write_atomic(&path, encode_identity(&self.identity, &self.markers).as_bytes()).map_err(io_error("write", &path))
     }
 }
 
 /// Writes a small file atomically: after a crash it holds its old content or `bytes`.
-pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = create_private_file(&temporary)?;
     file.write_all(bytes)?;
@@ -348,26 +356,26 @@ pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// Writes a small file atomically, with a checksum in front.
-pub fn write_checked(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write_whole(path, &[&crc32fast::hash(bytes).to_le_bytes(), bytes].concat())
+/// Writes a small file atomically, prefixed with a checksum.
+pub fn write_checksummed(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    write_atomic(path, &[&crc32fast::hash(bytes).to_le_bytes(), bytes].concat())
 }
 
-/// Reads such a file; `None` if there is none. A file that has changed since it was written is an error.
-pub fn read_checked(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let whole = match fs::read(path) {
-        Ok(whole) => whole,
+/// Reads a file written by [`write_checksummed`]; `None` if it does not exist. A checksum mismatch is an error.
+pub fn read_checksummed(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let contents = match fs::read(path) {
+        Ok(contents) => contents,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let sound = whole.split_first_chunk().filter(|(sum, bytes)| crc32fast::hash(bytes).to_le_bytes() == **sum);
-    let (_, bytes) = sound.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not as it was written"))?;
+    let verified = contents.split_first_chunk().filter(|(checksum, bytes)| crc32fast::hash(bytes).to_le_bytes() == **checksum);
+    let (_, bytes) = verified.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))?;
     Ok(Some(bytes.to_vec()))
 }
 
 fn check_name(name: &str) -> Result<(), DirError> {
     if name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        return Err(DirError::Name { name: name.to_owned() });
+        return Err(DirError::InvalidName { name: name.to_owned() });
     }
     Ok(())
 }
@@ -397,7 +405,7 @@ fn check_owner(root: &Path, owner: &Owner, found: Identity) -> Result<Identity, 
     if (found.cluster, found.node) == (owner.cluster, owner.node) {
         return Ok(found);
     }
-    Err(DirError::Foreign {
+    Err(DirError::WrongOwner {
         path: root.to_owned(),
         found_node: found.node,
         found_name: found.name,
@@ -407,34 +415,34 @@ fn check_owner(root: &Path, owner: &Owner, found: Identity) -> Result<Identity, 
     })
 }
 
-/// The identity for a directory that has none. Only an otherwise empty directory may get one.
-fn first_identity(root: &Path, owner: &Owner) -> Result<Identity, DirError> {
+/// Creates the identity for a new directory. Fails if the directory already has a log or state.
+fn new_identity(root: &Path, owner: &Owner) -> Result<Identity, DirError> {
     let log = root.join("log");
-    let holds_log = fs::read_dir(&log).is_ok_and(|mut entries| entries.next().is_some());
-    if holds_log || root.join("state.redb").exists() {
-        return Err(DirError::Damaged { path: root.join("identity"), what: "it is gone, and the log or the state is not" });
+    let has_log = fs::read_dir(&log).is_ok_and(|mut entries| entries.next().is_some());
+    if has_log || root.join("state.redb").exists() {
+        return Err(DirError::Damaged { path: root.join("identity"), what: "it is missing, but the log or the state file exists" });
     }
     Ok(Identity {
         cluster: owner.cluster,
         node: owner.node,
         name: owner.name.clone(),
         incarnation: owner.incarnation,
-        boots: 0,
+        boot_count: 0,
         salt: owner.salt,
         has_log: false,
-        level: owner.level,
+        feature_level: owner.feature_level,
     })
 }
 
-fn encode_identity(identity: &Identity, notes: &BTreeMap<&'static str, String>) -> String {
-    let Identity { cluster, node, name, incarnation, boots, salt, has_log, level } = identity;
+fn encode_identity(identity: &Identity, markers: &BTreeMap<&'static str, String>) -> String {
+    let Identity { cluster, node, name, incarnation, boot_count, salt, has_log, feature_level } = identity;
     let mut text = format!(
         "{FIRST_LINE}\nformat {FORMAT_VERSION}\ncluster {cluster:016x}\nnode {node:016x}\nname {name}\nincarnation {incarnation}\n\
-         boots {boots}\nsalt {salt:016x}\nlog {has_log}\n"
+         boots {boot_count}\nsalt {salt:016x}\nlog {has_log}\n"
     );
-    // The first release knew no feature levels.
-    text.extend((*level > 0).then(|| format!("level {level}\n")));
-    text.extend(notes.iter().map(|(what, value)| format!("{what} {value}\n")));
+    // The first release had no feature levels.
+    text.extend((*feature_level > 0).then(|| format!("level {feature_level}\n")));
+    text.extend(markers.iter().map(|(what, value)| format!("{what} {value}\n")));
     let checksum = crc32fast::hash(text.as_bytes());
     format!("{text}checksum {checksum:08x}\n")
 }
@@ -456,15 +464,15 @@ fn read_identity(path: &Path) -> Result<Option<(Identity, BTreeMap<&'static str,
     // In every version the last line is a checksum of all lines before it, and the second line is the format.
     let (text, checksum) = text.rsplit_once("checksum ").ok_or_else(|| damaged("it has no checksum"))?;
     if checksum != format!("{:08x}\n", crc32fast::hash(text.as_bytes())) {
-        return Err(damaged("its checksum is wrong"));
+        return Err(damaged("checksum mismatch"));
     }
     let mut lines = text.lines();
     let mut line = |name: &str| lines.next().and_then(|line| line.strip_prefix(name));
-    line(FIRST_LINE).ok_or_else(|| damaged("it does not begin as one"))?;
-    let found = line("format ").and_then(|found| found.parse().ok()).ok_or_else(|| damaged("it names no format"))?;
+    line(FIRST_LINE).ok_or_else(|| damaged("its first line is not an identity header"))?;
+    let found = line("format ").and_then(|found| found.parse().ok()).ok_or_else(|| damaged("it has no format version"))?;
     if found > FORMAT_VERSION {
         let path = path.parent().unwrap_or(path).to_owned();
-        return Err(DirError::Newer { path, found });
+        return Err(DirError::NewerFormat { path, found });
     }
     let fields = || -> Option<Identity> {
         Some(Identity {
@@ -472,19 +480,19 @@ fn read_identity(path: &Path) -> Result<Option<(Identity, BTreeMap<&'static str,
             node: u64::from_str_radix(line("node ")?, 16).ok()?,
             name: line("name ")?.to_owned(),
             incarnation: line("incarnation ")?.parse().ok()?,
-            boots: line("boots ")?.parse().ok()?,
+            boot_count: line("boots ")?.parse().ok()?,
             salt: u64::from_str_radix(line("salt ")?, 16).ok()?,
             has_log: line("log ")?.parse().ok()?,
-            // Programs that know no feature levels write the file without this line.
-            level: line("level ").and_then(|level| level.parse().ok()).unwrap_or(0),
+            // Releases without feature levels omit this line.
+            feature_level: line("level ").and_then(|level| level.parse().ok()).unwrap_or(0),
         })
     }();
     let identity = fields.ok_or_else(|| damaged("a line is missing"))?;
-    let noted = |line: &str| {
+    let parse_marker = |line: &str| {
         let (what, value) = line.split_once(' ')?;
-        Some((*NOTES.iter().find(|known| **known == what)?, value.to_owned()))
+        Some((*MARKERS.iter().find(|known| **known == what)?, value.to_owned()))
     };
-    Ok(Some((identity, text.lines().skip(IDENTITY_LINES).filter_map(noted).collect())))
+    Ok(Some((identity, text.lines().skip(IDENTITY_LINES).filter_map(parse_marker).collect())))
 }
 
 pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
@@ -495,64 +503,65 @@ pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::
 mod tests {
     use super::*;
     use crate::log::Disk;
-    use crate::testing::Scratch;
+    use crate::temp_dir::TempDir;
 
     fn owner() -> Owner {
-        Owner { cluster: 1, node: 2, name: "n2".into(), incarnation: 30, salt: 4, level: 1 }
+        Owner { cluster: 1, node: 2, name: "n2".into(), incarnation: 30, salt: 4, feature_level: 1 }
     }
 
     #[test]
-    fn open_counts_starts_and_keeps_the_identity() {
-        let scratch = Scratch::new("dir-starts");
-        for boots in 1..=3 {
-            let later = Owner { incarnation: 30 + boots, name: format!("n{boots}"), salt: boots, ..owner() };
+    fn open_counts_boots_and_keeps_the_identity() {
+        let scratch = TempDir::new("dir-starts");
+        for boot_count in 1..=3 {
+            let later = Owner { incarnation: 30 + boot_count, name: format!("n{boot_count}"), salt: boot_count, ..owner() };
             let dir = DataDir::open(scratch.path().join("a/b"), &later).expect("opens");
-            let expected = Identity { cluster: 1, node: 2, name: "n1".into(), incarnation: 31, boots, salt: 1, has_log: false, level: 1 };
+            let expected =
+                Identity { cluster: 1, node: 2, name: "n1".into(), incarnation: 31, boot_count, salt: 1, has_log: false, feature_level: 1 };
             assert_eq!(dir.identity(), &expected);
         }
     }
 
     #[test]
-    fn open_refuses_a_locked_directory() {
-        let scratch = Scratch::new("dir-lock");
+    fn open_rejects_a_locked_directory() {
+        let scratch = TempDir::new("dir-lock");
         let first = DataDir::open(scratch.path(), &owner()).expect("opens");
         let error = DataDir::open(scratch.path(), &owner()).expect_err("it is locked");
         assert!(matches!(&error, DirError::Locked { path } if path == scratch.path()), "{error}");
         drop(first);
-        let boots = DataDir::open(scratch.path(), &owner()).expect("it is free").identity().boots;
-        assert_eq!(boots, 2, "a refused opening is no start");
+        let boots = DataDir::open(scratch.path(), &owner()).expect("the lock is released").identity().boot_count;
+        assert_eq!(boots, 2, "a rejected open does not count as a boot");
     }
 
     #[test]
-    fn open_refuses_another_nodes_directory() {
-        let scratch = Scratch::new("dir-foreign");
+    fn open_rejects_another_nodes_directory() {
+        let scratch = TempDir::new("dir-foreign");
         drop(DataDir::open(scratch.path(), &owner()).expect("opens"));
-        for stranger in [Owner { node: 3, ..owner() }, Owner { cluster: 9, ..owner() }] {
-            let error = DataDir::open(scratch.path(), &stranger).expect_err("it is foreign");
-            assert!(matches!(error, DirError::Foreign { found_node: 2, found_cluster: 1, .. }), "{error}");
+        for other_owner in [Owner { node: 3, ..owner() }, Owner { cluster: 9, ..owner() }] {
+            let error = DataDir::open(scratch.path(), &other_owner).expect_err("it belongs to another node");
+            assert!(matches!(error, DirError::WrongOwner { found_node: 2, found_cluster: 1, .. }), "{error}");
         }
     }
 
     #[test]
     fn identity_with_any_changed_byte_is_damaged() {
-        let scratch = Scratch::new("dir-damage");
+        let scratch = TempDir::new("dir-damage");
         drop(DataDir::open(scratch.path(), &owner()).expect("opens"));
         let path = scratch.path().join("identity");
-        let whole = fs::read(&path).expect("reads");
-        for at in 0..whole.len() {
-            let mut hurt = whole.clone();
-            hurt[at] ^= 1;
-            fs::write(&path, &hurt).expect("writes");
+        let contents = fs::read(&path).expect("reads");
+        for at in 0..contents.len() {
+            let mut corrupted = contents.clone();
+            corrupted[at] ^= 1;
+            fs::write(&path, &corrupted).expect("writes");
             let error = DataDir::open(scratch.path(), &owner()).expect_err("it is damaged");
             assert!(matches!(error, DirError::Damaged { .. }), "byte {at}: {error}");
         }
-        fs::write(&path, &whole[..whole.len() / 2]).expect("writes");
+        fs::write(&path, &contents[..contents.len() / 2]).expect("writes");
         assert!(matches!(DataDir::open(scratch.path(), &owner()), Err(DirError::Damaged { .. })));
     }
 
     #[test]
     fn missing_identity_beside_a_log_is_damage() {
-        let scratch = Scratch::new("dir-lost");
+        let scratch = TempDir::new("dir-lost");
         let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
         fs::write(dir.log_directory().join("0000000000000000.wal"), b"x").expect("writes");
         drop(dir);
@@ -561,47 +570,51 @@ mod tests {
     }
 
     #[test]
-    fn notes_last_until_an_older_program_writes() {
-        let scratch = Scratch::new("dir-notes");
+    fn markers_persist_until_an_older_release_rewrites_the_identity() {
+        let scratch = TempDir::new("dir-notes");
         let mut dir = DataDir::open(scratch.path(), &owner()).expect("opens");
-        assert_eq!((dir.noted("joined"), dir.lost_state(false), dir.lost_state(true)), (None, false, true));
-        dir.note("joined", "a word and another").expect("writes");
-        dir.note_state().expect("writes");
+        assert_eq!((dir.marker("joined"), dir.is_state_lost(false), dir.is_state_lost(true)), (None, false, true));
+        dir.set_marker("joined", "a word and another").expect("writes");
+        dir.mark_state_created().expect("writes");
         drop(dir);
         let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
-        assert_eq!((dir.noted("joined"), dir.lost_state(false)), (Some("a word and another"), true));
+        assert_eq!((dir.marker("joined"), dir.is_state_lost(false)), (Some("a word and another"), true));
         let mut disk = dir.log_disk().expect("opens");
-        assert_eq!(disk.named().expect("reads"), None);
-        disk.name(7).expect("names");
-        disk.name(9).expect("names");
-        assert_eq!(dir.log_disk().expect("opens").named().expect("reads"), Some(9));
+        assert_eq!(disk.recorded_newest().expect("reads"), None);
+        disk.record_newest(7).expect("names");
+        disk.record_newest(9).expect("names");
+        assert_eq!(dir.log_disk().expect("opens").recorded_newest().expect("reads"), Some(9));
 
-        // The first release writes the lines that it knows.
-        let first = encode_identity(&Identity { level: 0, ..dir.identity().clone() }, &BTreeMap::new());
+        // Simulate the first release, which writes only the lines that it knows.
+        let first = encode_identity(&Identity { feature_level: 0, ..dir.identity().clone() }, &BTreeMap::new());
         assert_eq!(first.lines().count(), IDENTITY_LINES + 1);
         drop(dir);
         fs::write(scratch.path().join("identity"), first).expect("writes");
         let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
-        assert_eq!((dir.noted("joined"), dir.lost_state(false), dir.identity().level), (None, false, 0));
-        assert_eq!(dir.log_disk().expect("opens").named().expect("reads"), None, "it may have begun other segments since");
+        assert_eq!((dir.marker("joined"), dir.is_state_lost(false), dir.identity().feature_level), (None, false, 0));
+        assert_eq!(
+            dir.log_disk().expect("opens").recorded_newest().expect("reads"),
+            None,
+            "the older release may have created newer segments"
+        );
     }
 
     #[test]
-    fn open_refuses_a_newer_format() {
-        let scratch = Scratch::new("dir-newer");
+    fn open_rejects_a_newer_format() {
+        let scratch = TempDir::new("dir-newer");
         let text = format!("{FIRST_LINE}\nformat 2\nsomething else\n");
         let checksum = crc32fast::hash(text.as_bytes());
         fs::write(scratch.path().join("identity"), format!("{text}checksum {checksum:08x}\n")).expect("writes");
         let error = DataDir::open(scratch.path(), &owner()).expect_err("it is newer");
-        assert!(matches!(error, DirError::Newer { found: 2, .. }), "{error}");
+        assert!(matches!(error, DirError::NewerFormat { found: 2, .. }), "{error}");
     }
 
     #[test]
-    fn noted_log_must_exist() {
-        let scratch = Scratch::new("dir-log");
+    fn marked_log_must_exist() {
+        let scratch = TempDir::new("dir-log");
         let mut dir = DataDir::open(scratch.path(), &owner()).expect("opens");
         assert!(!dir.log_options().must_exist);
-        dir.note_log().expect("writes");
+        dir.mark_log_created().expect("writes");
         drop(dir);
         let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
         assert!(dir.log_options().must_exist);
@@ -609,11 +622,11 @@ mod tests {
     }
 
     #[test]
-    fn open_refuses_names_that_the_identity_cannot_hold() {
-        let scratch = Scratch::new("dir-name");
+    fn open_rejects_invalid_node_names() {
+        let scratch = TempDir::new("dir-name");
         for name in ["a\nboots 9".to_owned(), "x".repeat(256)] {
-            let refused = DataDir::open(scratch.path(), &Owner { name, ..owner() });
-            assert!(matches!(refused, Err(DirError::Name { .. })));
+            let result = DataDir::open(scratch.path(), &Owner { name, ..owner() });
+            assert!(matches!(result, Err(DirError::InvalidName { .. })));
         }
     }
 }

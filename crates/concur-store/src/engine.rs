@@ -1,23 +1,23 @@
-//! The storage engine: applied state on disk, written in the background.
+//! The storage engine: the applied state on disk, written in the background.
 //!
-//! Commands are applied and answered in memory; the engine follows. It gets the changes in small *bulks*, each with its *mark*, the applied
-//! position after it (opaque here; in practice an encoded frontier). A bulk and its mark are one transaction. Single transactions need not
-//! be durable, because the write-ahead log serves as the redo log. The engine is made durable at intervals, and after a crash it has the
-//! mark of the last interval. The log must keep everything above that mark.
+//! Commands are applied and acknowledged in memory, and the engine catches up asynchronously. It receives the changes in small *write
+//! batches*, each with its *mark*: the applied position after the batch (opaque here; in practice an encoded frontier). A batch and its
+//! mark are written in one transaction. Individual transactions need not be durable, because the write-ahead log serves as the redo log.
+//! The engine syncs periodically, and after a crash it is at the mark of the last sync. The log must keep everything above that mark.
 //!
-//! - [`Engine`] writes the state, and [`EngineRead`] reads it from any thread at the same time: [`RedbEngine`] on disk, [`MemoryEngine`]
-//!   for a node without a disk and for tests.
-//! - [`EngineThread`] writes on its own thread. It takes bulks from a bounded queue, joins the waiting ones into one transaction, and
-//!   reports what is written and what is durable.
+//! - [`Engine`] writes the state, and [`EngineReader`] reads it concurrently from any thread. [`RedbEngine`] is the on-disk implementation;
+//!   [`MemoryEngine`] serves diskless nodes and tests.
+//! - [`EngineThread`] runs an engine on its own thread. It takes batches from a bounded queue, coalesces the waiting ones into one
+//!   transaction, and reports the written and durable marks.
 //!
-//! Each group has its own namespace. A snapshot from a peer is *installed*: its entries are collected beside the group's present state, and
-//! one transaction replaces that state. So an interrupted install leaves the old state, and the next opening removes the rest.
+//! Each group has its own key space. A snapshot from a peer is *installed*: its entries are staged beside the group's current state, and
+//! one transaction swaps them in. An interrupted install leaves the old state, and the next open removes the staged entries.
 //!
-//! The engine does not know what keys and values mean, and retries nothing. If the disk refuses a write, the engine *stalls*: it
-//! goes on in memory, and nothing is durable until its owner has it write a new file ([`Engine::rewrite`]). Any other error stops it.
+//! The engine does not interpret keys or values, and retries nothing. If a disk write fails, the engine *stalls*: it continues in memory,
+//! and nothing becomes durable until its owner calls [`Engine::rewrite`] to write a new file. Any other error stops it.
 
 pub mod memory;
-mod paced;
+mod paced_file;
 pub mod redb;
 pub mod thread;
 
@@ -29,143 +29,142 @@ use concur_core::{EncodedEntries, GroupId};
 use thiserror::Error;
 
 pub use self::memory::MemoryEngine;
-pub use self::redb::{ENGINE_FORMAT_VERSION, EngineImage, RedbEngine};
-pub use self::thread::{EngineCommand, EngineEvent, EngineOptions, EngineThread, Refused};
+pub use self::redb::{ENGINE_FORMAT_VERSION, RedbEngine, RedbStoredState};
+pub use self::thread::{EngineCommand, EngineEvent, EngineOptions, EngineThread, SubmitError};
 
 /// Keys and their new values; `None` removes the key. If a key occurs twice, the later entry wins.
-pub type Bulk = Vec<(Bytes, Option<Bytes>)>;
+pub type WriteBatch = Vec<(Bytes, Option<Bytes>)>;
 
 /// The changes of one group's state, and the applied position after them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
+pub struct GroupWrite {
     /// The group.
     pub group: GroupId,
     /// The changes.
-    pub bulk: Bulk,
+    pub batch: WriteBatch,
     /// The applied position after them.
     pub mark: Bytes,
 }
 
-/// Why an engine stopped. Its file is not written again.
+/// An engine failure. The engine's file is not written again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the state engine could not {operation}: {message}")]
 pub struct EngineError {
     /// The operation that failed.
     pub operation: &'static str,
-    /// Whether the disk was full; see [`says_no_room`](crate::says_no_room).
+    /// Whether the disk was full; see [`is_out_of_space`](crate::is_out_of_space).
     pub full: bool,
     /// The engine's message.
     pub message: String,
 }
 
 impl EngineError {
-    const DAMAGED: &str = "read what it holds";
+    const READ_OPERATION: &str = "read its file";
 
-    fn damaged(what: &str) -> Self {
+    fn damaged(reason: &str) -> Self {
         let message = format!(
-            "it is damaged: {what}. Move the data directory away, replace the disk if it reports errors, and let the node join again with \
+            "it is damaged: {reason}. Move the data directory away, replace the disk if it reports errors, and let the node rejoin with \
              an empty directory: it is rebuilt from its peers"
         );
-        Self { operation: Self::DAMAGED, full: false, message }
+        Self { operation: Self::READ_OPERATION, full: false, message }
     }
 
-    /// Whether the file is not as it was written.
+    /// Whether the error is file corruption.
     pub fn is_damage(&self) -> bool {
-        self.operation == Self::DAMAGED
+        self.operation == Self::READ_OPERATION
     }
 }
 
 /// The applied state of all groups.
 pub trait Engine: Send {
-    /// Verifies what its opening has left unverified. An [`EngineThread`] calls this first.
+    /// Completes any verification that opening deferred. An [`EngineThread`] calls this first.
     fn verify(&mut self) -> Result<(), EngineError> {
         Ok(())
     }
 
     /// Applies writes in order, in one transaction. Readers see them when this returns. They survive a crash if `durable` is set, or after
     /// a later call that sets it. An empty slice makes earlier writes durable.
-    fn apply(&mut self, writes: &[Write], durable: bool) -> Result<(), EngineError>;
+    fn apply(&mut self, writes: &[GroupWrite], durable: bool) -> Result<(), EngineError>;
 
-    /// Makes the group's state equal to what a write holds, in one transaction: removes every key that it does not name, and leaves
-    /// unchanged entries alone. Durable like a write without `durable`.
-    fn replace(&mut self, write: &Write) -> Result<(), EngineError>;
+    /// Replaces the group's state with the entries of `write`, in one transaction. Removes all other keys and does not rewrite unchanged
+    /// entries. Durability is that of [`apply`](Self::apply) without `durable`.
+    fn replace(&mut self, write: &GroupWrite) -> Result<(), EngineError>;
 
-    /// Changes the [stored index](concur_core::StateMachine::index_changes) of the group's present state, if this engine keeps one.
-    fn write_index(&mut self, _group: GroupId, _bulk: &Bulk) -> Result<(), EngineError> {
+    /// Updates the [stored index](concur_core::StateMachine::index_changes) of the group's current state, if this engine keeps one.
+    fn write_index(&mut self, _group: GroupId, _batch: &WriteBatch) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Converts some more of the file to the newest format, until it [is packed](EngineRead::is_packed). Older programs refuse it from the
-    /// first call on.
+    /// Converts another portion of the file to the newest format, until it [is packed](EngineReader::is_packed). Older releases reject the
+    /// file after the first call.
     fn pack(&mut self) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Begins to collect a new state for `group` beside its present one. An earlier unfinished install is dropped.
+    /// Starts staging a new state for `group` beside its current one. Aborts any unfinished install.
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError>;
 
-    /// Adds entries to the new state.
-    fn install(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError>;
+    /// Adds entries to the staged state.
+    fn install(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError>;
 
-    /// The same for entries as a peer sent them. Readers may see them only a few calls later.
+    /// Like [`install`](Self::install), for entries in their wire encoding. Readers may see them only a few calls later.
     fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
         self.install(group, &entries.to_vec().into_iter().map(|(key, value)| (key, Some(value))).collect())
     }
 
-    /// Drops the new state, if one was begun.
-    fn give_up_install(&mut self, group: GroupId) -> Result<(), EngineError>;
+    /// Discards the staged state, if any.
+    fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError>;
 
-    /// Replaces the group's state by the collected one, at `mark`; durable when this returns.
+    /// Replaces the group's state with the staged one, at `mark`. Durable when this returns.
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError>;
 
-    /// Returns unused space to the file system. Returns false, and does nothing, while somebody holds a [`View`]. Readers have to wait
-    /// meanwhile.
+    /// Returns unused space to the file system, blocking readers meanwhile. Does nothing and returns false while a [`StateView`] is open.
     fn compact(&mut self) -> Result<bool, EngineError>;
 
-    /// Copies everything into a new file, if that fits into `free_bytes`, and goes on there. All is durable then, and no space is unused.
-    /// Readers do not wait. After an error the engine holds what it held.
+    /// Copies all data into a new file, if it fits into `free_bytes`, and switches to that file. Everything is then durable and no space is
+    /// unused. Readers are not blocked. After an error the engine's contents are unchanged.
     fn rewrite(&mut self, _free_bytes: u64) -> Result<(), EngineError> {
         self.apply(&[], true)
     }
 
-    /// Whether somebody holds a [`View`] that keeps space from being returned.
-    fn is_viewed(&self) -> bool {
+    /// Whether an open [`StateView`] prevents space from being reclaimed.
+    fn has_open_views(&self) -> bool {
         false
     }
 
-    /// Why nothing becomes durable, if the disk has refused a write. A call that returns this error has taken effect for readers.
-    fn stalled(&self) -> Option<EngineError> {
+    /// The disk error that stalled the engine, if any. A call that returns this error has still taken effect for readers.
+    fn stall_error(&self) -> Option<EngineError> {
         None
     }
 
-    /// Tells the engine whether too much waits for it. If so, it no longer pauses between its writes.
-    fn hurry(&mut self, _hurried: bool) {}
+    /// Sets whether the engine has a backlog or a waiter. In urgent mode it does not pause between writes.
+    fn set_urgent(&mut self, _urgent: bool) {}
 
-    /// The longest that the disk took to make something durable since this was asked last, if the engine measures that.
-    fn slowest_sync(&mut self) -> Option<Duration> {
+    /// The longest sync since the previous call, if the engine measures syncs.
+    fn take_slowest_sync(&mut self) -> Option<Duration> {
         None
     }
 
-    /// The reading side.
-    fn reader(&self) -> Arc<dyn EngineRead>;
+    /// Returns a reader for this engine.
+    fn reader(&self) -> Arc<dyn EngineReader>;
 }
 
-/// The reading side of an [`Engine`]. It sees everything applied, durable or not.
-pub trait EngineRead: Send + Sync {
+/// The read side of an [`Engine`]. It sees all applied writes, durable or not.
+pub trait EngineReader: Send + Sync {
     /// The groups that have a state.
     fn groups(&self) -> Result<Vec<GroupId>, EngineError>;
 
     /// The applied position of a group; `None` if it has no state.
     fn mark(&self, group: GroupId) -> Result<Option<Bytes>, EngineError>;
 
-    /// One value.
+    /// Reads one value.
     fn get(&self, group: GroupId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
     /// A consistent view of a group's whole state, which later writes do not change; `None` if the group has no state.
-    fn view(&self, group: GroupId) -> Result<Option<View>, EngineError>;
+    fn view(&self, group: GroupId) -> Result<Option<StateView>, EngineError>;
 
-    /// Ends the pauses of the write that is under way; see [`Engine::hurry`].
-    fn hurry(&self) {}
+    /// Switches the write in progress to urgent mode; see [`Engine::set_urgent`].
+    fn set_urgent(&self) {}
 
     /// Whether [`Engine::pack`] has nothing left to do.
     fn is_packed(&self) -> bool {
@@ -178,7 +177,7 @@ pub trait EngineRead: Send + Sync {
     }
 
     /// Waits for the result of [`Engine::verify`].
-    fn await_verified(&self) -> Result<(), EngineError> {
+    fn wait_until_verified(&self) -> Result<(), EngineError> {
         Ok(())
     }
 }
@@ -186,23 +185,23 @@ pub trait EngineRead: Send + Sync {
 /// Keys and values, in key order.
 pub type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes), EngineError>> + Send>;
 
-/// A group's whole state at one mark, to load at a start or to stream. While a view exists the engine keeps everything that it shows, so
-/// the file grows by what is written meanwhile.
-pub struct View {
+/// A consistent view of a group's whole state at one mark, for loading at startup or for streaming. The engine retains the data of an open
+/// view, so the file grows by the amount written meanwhile.
+pub struct StateView {
     /// The applied position of the state.
     pub mark: Bytes,
-    begin: Box<dyn Fn() -> Result<Entries, EngineError> + Send>,
-    scan: Option<Scan>,
+    make_iterator: Box<dyn Fn() -> Result<Entries, EngineError> + Send>,
+    scan: Option<ScanFn>,
 }
 
-type Scan = Box<dyn Fn(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> + Send>;
+type ScanFn = Box<dyn Fn(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> + Send>;
 
-impl View {
-    fn new(mark: Bytes, begin: impl Fn() -> Result<Entries, EngineError> + Send + 'static) -> Self {
-        Self { mark, begin: Box::new(begin), scan: None }
+impl StateView {
+    fn new(mark: Bytes, make_iterator: impl Fn() -> Result<Entries, EngineError> + Send + 'static) -> Self {
+        Self { mark, make_iterator: Box::new(make_iterator), scan: None }
     }
 
-    /// Shows the same entries as [`entries`](Self::entries) without a copy, until `visit` returns false.
+    /// Visits the same entries as [`entries`](Self::entries) without copying them, until `visit` returns false.
     pub fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), EngineError> {
         match &self.scan {
             Some(scan) => scan(visit),
@@ -212,13 +211,13 @@ impl View {
 
     /// Iterates over the state from its beginning; each call gives the same entries.
     pub fn entries(&self) -> Result<Entries, EngineError> {
-        (self.begin)()
+        (self.make_iterator)()
     }
 }
 
-impl std::fmt::Debug for View {
+impl std::fmt::Debug for StateView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("View").field("mark", &self.mark).finish_non_exhaustive()
+        f.debug_struct("StateView").field("mark", &self.mark).finish_non_exhaustive()
     }
 }
 

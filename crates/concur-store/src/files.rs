@@ -1,13 +1,13 @@
-//! File operations that several modules share.
+//! File system helpers.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Whether an operation failed for want of room: the file system is full, or a quota or limit of this process is used up. This passes when
-/// room is made, so it is the only failure that does not stop a node.
-pub fn says_no_room(error: &io::Error) -> bool {
+/// Whether an operation failed for lack of space: the file system is full, or a quota or process limit is exhausted. Freeing space resolves
+/// this, so it is the only I/O failure that does not stop a node.
+pub fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
 }
 
@@ -17,7 +17,7 @@ pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Options with which a new file is accessible to its owner alone, whatever the umask is.
+/// Open options that make a new file accessible only to its owner, whatever the umask.
 pub(crate) fn private_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.mode(0o600);
@@ -32,7 +32,7 @@ pub fn create_private_file(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Creates a directory and its missing parents, accessible to their owner alone.
+/// Creates a directory and its missing parents, accessible only to their owner.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

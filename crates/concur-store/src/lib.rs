@@ -1,14 +1,14 @@
-//! Durable storage of a node.
+//! A node's durable storage.
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! Internal: only the items that public crates such as `concur` re-export are stable.
 //!
-//! - [`log`]: the write-ahead log, one for each node; its codec and recovery do not depend on the disk.
+//! - [`log`]: the write-ahead log, one per node. Its codec and recovery are independent of the disk implementation.
 //! - [`dir`]: the data directory, its lock and its identity.
 //! - [`engine`]: the applied state, written in the background.
-//! - [`snapshot`]: a group's state as a stream of bytes.
+//! - [`snapshot`]: a group's state as a byte stream.
 //!
-//! Nothing here knows a protocol, a runtime or a clock. A node opens the directory, opens the log, notes the log in the directory, loads
-//! the engine, and replays the log from the engine's marks on, in this order.
+//! This crate depends on no protocol, runtime or clock. At startup a node opens the directory, opens the log, marks the log as created,
+//! loads the engine, and replays the log from the engine's marks, in that order.
 
 mod files;
 
@@ -18,7 +18,7 @@ pub mod log;
 mod reserve;
 pub mod snapshot;
 
-pub use files::{create_private_directory, create_private_file, says_no_room};
+pub use files::{create_private_directory, create_private_file, is_out_of_space};
 
 #[cfg(test)]
-mod testing;
+mod temp_dir;

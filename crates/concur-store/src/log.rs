@@ -1,56 +1,58 @@
-//! The write-ahead log: one durable stream of records for each node, shared by its groups.
+//! The write-ahead log: one durable stream of records per node, shared by its groups.
 //!
-//! **What it is.** The node [appends](Log::append) records to a buffer in memory, [writes](Log::write) them together as one *frame*, and
-//! makes them durable by one [sync](Log::sync). A position is a place in the stream; everything below the position that `sync` returns is
-//! durable. The stream is divided into segments of fixed size, which are zeroed in advance and reused, because syncing an overwritten block
-//! is much faster than growing a file. Each frame begins on a block boundary, so later frames never write to a synced block.
+//! **Structure.** The node [appends](Log::append) records to an in-memory buffer, [writes](Log::write) them together as one *frame*, and
+//! makes them durable with one [sync](Log::sync). A *position* is a byte offset in the stream; everything below the position that `sync`
+//! returns is durable. The stream is divided into fixed-size segments, which are preallocated with zeros and recycled, because syncing an
+//! overwritten block is much faster than growing a file. Each frame starts on a block boundary, so later frames never write to a synced
+//! block.
 //!
-//! **Why a checksum is not enough.** A power loss keeps any subset of the sectors that were not synced: the last frames may be missing,
-//! torn, or intact behind a gap. That is normal. Nobody was told that they were durable, so recovery cuts them off ([`TornTail`]). A disk
-//! that corrupts or loses a synced write looks the same to a checksum, but cutting *that* off would forget a vote. So every frame carries
-//! `synced_through`, the position that was known to be durable before the frame was written. A bad frame at or above every later frame's
-//! `synced_through` is a torn tail. A bad frame below one is [`LogError::Damage`], and the node must not vote with what is left. So
-//! recovery looks at every block after the first bad frame, to the end. `log/recover.rs` has an example.
+//! **Torn writes and corruption.** A power loss preserves any subset of the unsynced sectors: the last frames may be missing, torn, or
+//! intact after a gap. That is normal. They were never acknowledged as durable, so recovery truncates them ([`TornTail`]). A synced write
+//! that the disk corrupted or lost looks the same to a checksum, but truncating *that* could lose a vote. So every frame carries
+//! `synced_through`, the position that was known to be durable before the frame was written; the frame *attests* that position. An invalid
+//! frame at or above every later frame's `synced_through` is a torn tail. An invalid frame below one is [`LogError::Damage`], and the node
+//! must not vote with the remaining log. Recovery therefore scans every block after the first invalid frame. `log/recovery.rs` has an
+//! example.
 //!
-//! **The last frame** has no later frame that attests it. If a failing disk flips a byte there, this looks like a torn tail and is cut off.
-//! Every frame attests those before it, and an opening attests all that it recovered. When the log falls idle, [`Log::attest`] writes an
-//! empty frame for this purpose, so the doubt never lasts.
+//! **The last frame** has no later frame to attest it. If a failing disk flips a byte there, it looks like a torn tail and is truncated.
+//! Every frame attests the synced ones before it, and opening attests all recovered frames. When the log becomes idle, [`Log::attest`]
+//! writes an empty frame for this purpose, so the window is short.
 //!
-//! **Why cut frames never return.** A power loss may leave an intact frame behind a gap. When later frames fill the gap, that frame must
-//! not become valid again. Its position does not tell, since it lies in the same segment. So each opening of the log is a *run* with its
-//! own number. Opening writes an empty frame with this number over the first bad block, and syncs it before anything else. Run numbers
-//! never fall along the stream, so a frame of an older run after a newer one is a leftover. Within one run no position is written twice.
-//! The content of a reused segment has other positions. The checksums are seeded with the segment's number and a salt, which also keeps a
-//! client from forging a frame inside a value.
+//! **Truncated frames never reappear.** A power loss may leave an intact frame after a gap. When later frames fill the gap, that frame must
+//! not become valid again. Its position cannot rule it out, since it is in the same segment. So each opening of the log starts a *run* with
+//! a new number. Opening writes an empty frame with this number over the first invalid block, and syncs it before anything else. Run
+//! numbers never decrease along the stream, so a frame of an older run after a newer one is stale. Within one run no position is written
+//! twice. The old frames in a recycled segment carry other positions. Checksums are seeded with the segment number and a salt, which also
+//! prevents a client from forging a frame inside a value.
 //!
-//! **What else opening does.** It writes the frames that no later frame attests once more, and syncs them, before it reports them. A
-//! process that died between write and sync, or whose sync failed, leaves frames that a reader sees in the cache and a power loss would
-//! still destroy.
+//! **Rewriting on open.** Opening rewrites and syncs the unattested frames before it returns them. If a process died between write and
+//! sync, or its sync failed, those frames are visible in the page cache but would not survive a power loss.
 //!
-//! **Why segments are named.** A log that lost its newest segments entirely looks like one that never had them. So the disk
-//! [names](Disk::name) the newest segment, in another place: first the segment exists, then it is named, and only then do its records
-//! count. A log that ends before the named segment is damaged. A log without a name was written by an older program, and gets one.
+//! **Detecting lost segments.** A log that has lost its newest segments looks like one that never had them. So the disk
+//! [records](Disk::record_newest) the number of the newest segment in a separate place: a segment is first created, then recorded, and only
+//! then written to. A log that ends before the recorded segment is damaged. A log without such a record was written by an older release,
+//! and gets one.
 //!
-//! **Space.** A [checkpoint](Log::checkpoint) of a group replaces all its older records. It is written in steps, together with other
-//! writes, so nobody waits for all of it; what is appended for the group meanwhile becomes part of it. Every frame carries the *floor*, the
-//! truncation point: the position of the oldest record that some group still needs. Once a floor is durable, segments wholly below it are
-//! reused. If a log's first segment lies above the floor, a segment is missing. The log keeps some spare segments ready, and some used
-//! ones, so a log of constant size creates no new ones. If no more can be created, the log [is full](Log::is_full): it still has the spares
-//! for checkpoints and for the protocols' own records, and its owner has to refuse what clients would add.
+//! **Space reclamation.** A [checkpoint](Log::checkpoint) of a group replaces all its older records. It is written incrementally, along
+//! with other writes, so no write waits for all of it; records appended for the group meanwhile become part of it. Every frame carries the
+//! *floor*, the truncation point: the position of the oldest record that any group still needs. Once a floor is durable, segments entirely
+//! below it are recycled. If a log's first segment lies above the floor, a segment is missing. The log keeps some spare segments ready,
+//! plus some recycled ones, so a log of constant size creates no new files. If no more spares can be created, the log [is
+//! full](Log::is_full): the remaining spares are for checkpoints and protocol records, and the owner must reject client writes.
 //!
-//! **Failure.** A failed write or sync poisons the log: every later call returns the same error. Nothing is retried, because after a failed
-//! sync nobody knows what the disk holds.
+//! **Failure.** A failed write or sync poisons the log: every later call returns the same error. Nothing is retried, because the on-disk
+//! state after a failed sync is unknown.
 //!
-//! **What it does not do.** It has no clock and no thread, and never decides by itself to write or sync. It does not index records; they
-//! are read once, at opening. It does not repair damage; replicas rebuild a node from its peers. It cannot tell that an older copy of the
-//! whole disk was restored; peers can, by what they remember of each other's disks.
+//! **Not here.** The log has no clock and no thread, and never writes or syncs on its own initiative. It does not index records; they are
+//! read once, on open. It does not repair damage; a node is rebuilt from its peers. It cannot detect that an older copy of the whole disk
+//! was restored; peers can, because they remember each other's incarnations and boot counts.
 
 mod disk;
 mod error;
-pub mod files;
+pub mod file_disk;
 mod format;
-pub mod memory;
-mod recover;
+pub mod mem_disk;
+mod recovery;
 #[cfg(test)]
 mod tests;
 
@@ -59,30 +61,33 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::files::says_no_room;
+use crate::files::is_out_of_space;
 pub use concur_core::GroupId;
 
-pub use self::disk::{AlignedBuffer, BLOCK, Disk};
+pub use self::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 pub use self::error::{Damage, LogError};
-pub use self::files::FileDisk;
-use self::format::{CONTINUED, FRAME_HEADER, FrameHeader, Kind, MORE, RECORD_HEADER, Seed, SegmentHeader, record_at, record_header};
+pub use self::file_disk::FileDisk;
+use self::format::{
+    CONTINUED_FLAG, ChecksumSeed, FRAME_HEADER_BYTES, FrameHeader, MORE_FLAG, RECORD_HEADER_BYTES, RecordKind, SegmentHeader,
+    decode_record, record_header,
+};
 pub use self::format::{FORMAT_VERSION, LogIdentity};
-pub use self::memory::{MemDisk, SECTOR, WriteFault};
-pub use self::recover::{Recovered, TornTail};
+pub use self::mem_disk::{MemDisk, SECTOR_BYTES, WriteFault};
+pub use self::recovery::{RecoveredLog, TornTail};
 
 /// The default size of a segment.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 
-/// How many used segments are kept besides the wanted spares: about as many as a checkpoint frees at once.
-const SPARES_ABOVE: usize = 2;
+/// How many recycled segments are kept beyond the target number of spares: about as many as one checkpoint frees.
+const EXTRA_SPARES_MAX: usize = 2;
 
 /// Segments with this bit in their number are spares, without content.
-const SPARE: u64 = 1 << 63;
+const SPARE_BIT: u64 = 1 << 63;
 
 /// A larger buffer is freed after it was written.
-const BUFFER_BYTES_KEPT: usize = 8 << 20;
+const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// A position in the stream, in bytes from its beginning. Positions only grow.
+/// A byte offset in the log stream. Positions only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 
@@ -91,14 +96,14 @@ pub struct Position(pub u64);
 pub struct LogOptions {
     /// The node that owns the log.
     pub identity: LogIdentity,
-    /// The segment size of a new log; an existing one keeps its own. A multiple of [`BLOCK`], at least two blocks, at most 1 GiB.
+    /// The segment size of a new log; an existing one keeps its own. A multiple of [`BLOCK_BYTES`], at least two blocks, at most 1 GiB.
     pub segment_bytes: u64,
     /// How many spare segments to keep ready, at least one. One is used when the current segment is full; the others are the reserve for a
     /// full disk.
     pub spares: usize,
     /// A random number for a new log; an existing one keeps its own.
     pub salt: u64,
-    /// How many bytes of a checkpoint are written at a time; twice as many as were appended for the group meanwhile, if that is more.
+    /// The bytes of a checkpoint written per step, or twice the bytes appended for the group since the last step if that is more.
     pub checkpoint_step_bytes: usize,
     /// Whether the log must exist. Then an empty directory is [`LogError::Missing`] and not a new log.
     pub must_exist: bool,
@@ -117,63 +122,63 @@ impl Default for LogOptions {
     }
 }
 
-/// Once this is durable, a group needs nothing before it.
+/// A checkpoint or a group removal. Once it is durable, the group needs no earlier records.
 #[derive(Clone, Copy, Debug)]
-struct Cleared {
+struct TruncationPoint {
     group: GroupId,
-    /// Where the checkpoint, or the mark that the group is gone, begins.
+    /// The position of the checkpoint or the removal record.
     start: u64,
-    /// The group is gone, and has not returned.
-    gone: bool,
+    /// Whether the group was removed and has not been appended to since.
+    is_removed: bool,
 }
 
-/// A checkpoint that is only partly in the buffer.
-struct Unfinished {
+/// A checkpoint whose records are not all buffered yet.
+struct PendingCheckpoint {
     group: GroupId,
     start: u64,
-    /// The records still to come.
-    rest: Box<dyn Iterator<Item = Bytes>>,
-    /// What was appended for the group since the checkpoint began, and is not in it yet.
+    /// The checkpoint's records that are not yet buffered.
+    remaining: Box<dyn Iterator<Item = Bytes>>,
+    /// Records appended for the group since the checkpoint began, which are not yet copied into it.
     appended: VecDeque<Bytes>,
     /// How many bytes were appended for the group since the last step.
     appended_bytes: usize,
-    /// How many bytes it holds so far.
+    /// The size of the checkpoint so far.
     bytes: u64,
 }
 
-impl std::fmt::Debug for Unfinished {
+impl std::fmt::Debug for PendingCheckpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Unfinished").field("group", &self.group).field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("PendingCheckpoint").field("group", &self.group).field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 
-/// The log. See the [module](self).
+/// The write-ahead log. See the [module documentation](self).
 ///
-/// These rules hold between calls: no position is written twice in a run; positions, runs and floors never fall; the live
-/// segments have consecutive numbers; `synced` ≤ `tail`; and a record counts as durable only after a sync that began after its write.
+/// Invariants between calls: no position is written twice in a run; positions, runs and floors never decrease; the live segments have
+/// consecutive numbers; `synced` ≤ `tail`; and a record is durable only after a sync that began after its write.
 #[derive(Debug)]
 pub struct Log<D: Disk> {
     disk: D,
     identity: LogIdentity,
     segment_bytes: u64,
     salt: u64,
-    /// The number of this opening.
+    /// The run number, which each open increments.
     run: u64,
     /// The segments with content, oldest first. The last one is being written.
-    live: VecDeque<u64>,
-    /// The ready spare segments, and how many there should be.
+    live_segments: VecDeque<u64>,
+    /// The ready spare segments, and their target number.
     spares: BTreeSet<u64>,
-    spares_wanted: usize,
+    spares_target: usize,
     /// A spare that the disk is preparing.
     preparing: Option<u64>,
-    /// The number of the next spare.
-    spare_next: u64,
-    /// The disk had no room for another spare.
-    no_space: bool,
+    /// The number of the most recent spare.
+    last_spare: u64,
+    /// Whether creating a spare failed for lack of disk space.
+    out_of_space: bool,
     /// The position of the next frame, or the end of a full segment.
     tail: u64,
     /// The segments written since the last sync.
-    dirty: BTreeSet<u64>,
+    dirty_segments: BTreeSet<u64>,
     /// Everything below this position is durable.
     synced: u64,
     /// The `synced_through` of the last frame.
@@ -184,138 +189,138 @@ pub struct Log<D: Disk> {
     floor_written: u64,
     floor_durable: u64,
     /// The first position that each group needs.
-    needs: BTreeMap<GroupId, u64>,
-    /// The checkpoint that is being written, and how many bytes of it at a time.
-    unfinished: Option<Unfinished>,
+    retained_from: BTreeMap<GroupId, u64>,
+    /// The checkpoint in progress, and its step size.
+    pending_checkpoint: Option<PendingCheckpoint>,
     checkpoint_step_bytes: usize,
-    /// The last complete checkpoint and its size, until somebody asks.
-    checkpointed_bytes: Option<(GroupId, u64)>,
-    /// The complete checkpoints in the buffer, and those that are written, in order.
-    checkpoints_pending: Vec<Cleared>,
-    checkpoints_written: Vec<Cleared>,
-    /// The next frame: room for its header, then the records.
+    /// The group and size of the last completed checkpoint, until they are taken.
+    completed_checkpoint: Option<(GroupId, u64)>,
+    /// The truncation points that are buffered, and those that are written but not synced, in order.
+    truncations_pending: Vec<TruncationPoint>,
+    truncations_written: Vec<TruncationPoint>,
+    /// The next frame: space for its header, then the records.
     pending: AlignedBuffer,
-    /// The error that every call returns from now on.
-    failed: Option<LogError>,
+    /// The error that poisoned the log.
+    failure: Option<LogError>,
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log on `disk`, or creates it, and returns what it holds. Everything returned is durable.
-    pub fn open(disk: D, options: LogOptions) -> Result<(Self, Recovered), LogError> {
-        recover::open(disk, options)
+    /// Opens or creates the log on `disk`, and returns its records. All returned records are durable.
+    pub fn open(disk: D, options: LogOptions) -> Result<(Self, RecoveredLog), LogError> {
+        recovery::open(disk, options)
     }
 
     /// Adds a record to the next [`write`](Log::write).
     pub fn append(&mut self, group: GroupId, record: &[u8]) {
-        self.need(group);
-        self.push(group, Kind::Record, record);
-        if let Some(unfinished) = self.unfinished.as_mut().filter(|unfinished| unfinished.group == group) {
-            unfinished.appended.push_back(Bytes::copy_from_slice(record));
-            unfinished.appended_bytes += record.len();
+        self.retain_group(group);
+        self.push(group, RecordKind::Record, record);
+        if let Some(checkpoint) = self.pending_checkpoint.as_mut().filter(|checkpoint| checkpoint.group == group) {
+            checkpoint.appended.push_back(Bytes::copy_from_slice(record));
+            checkpoint.appended_bytes += record.len();
         }
     }
 
-    /// Begins a checkpoint: once all `records` are durable, they replace everything that was appended for `group` before. Each
-    /// [`write`](Log::write) writes one step of them. Only one checkpoint is written at a time; beginning another writes the rest of the
-    /// previous one at once.
-    pub fn checkpoint(&mut self, group: GroupId, records: impl IntoIterator<Item = impl AsRef<[u8]>>) {
-        let records: Vec<Bytes> = records.into_iter().map(|record| Bytes::copy_from_slice(record.as_ref())).collect();
-        self.checkpoint_lazily(group, records.into_iter());
+    /// Starts a checkpoint: once all `records` are durable, they replace all earlier records of `group`. Each [`write`](Log::write) writes
+    /// one step of them. Only one checkpoint is in progress at a time; starting another writes the rest of the previous one at once.
+    pub fn checkpoint(&mut self, group: GroupId, record_bytes: impl IntoIterator<Item = impl AsRef<[u8]>>) {
+        let record_bytes: Vec<Bytes> = record_bytes.into_iter().map(|record| Bytes::copy_from_slice(record.as_ref())).collect();
+        self.checkpoint_lazily(group, record_bytes.into_iter());
     }
 
-    /// The same, with records that are produced when they are needed.
-    pub fn checkpoint_lazily(&mut self, group: GroupId, records: impl Iterator<Item = Bytes> + 'static) {
+    /// Like [`checkpoint`](Log::checkpoint), but produces the records on demand.
+    pub fn checkpoint_lazily(&mut self, group: GroupId, record_bytes: impl Iterator<Item = Bytes> + 'static) {
         self.continue_checkpoint(usize::MAX);
-        self.need(group);
-        self.push(group, Kind::CheckpointBegin, &[]);
-        let (rest, appended) = (Box::new(records), VecDeque::new());
-        self.unfinished = Some(Unfinished { group, start: self.tail, rest, appended, appended_bytes: 0, bytes: 0 });
+        self.retain_group(group);
+        self.push(group, RecordKind::CheckpointBegin, &[]);
+        let (remaining, appended) = (Box::new(record_bytes), VecDeque::new());
+        self.pending_checkpoint = Some(PendingCheckpoint { group, start: self.tail, remaining, appended, appended_bytes: 0, bytes: 0 });
     }
 
     /// Whether a checkpoint is still being written.
     pub fn is_checkpointing(&self) -> bool {
-        self.unfinished.is_some()
+        self.pending_checkpoint.is_some()
     }
 
-    /// The group whose checkpoint was completed last, and its size. Returned once.
-    pub fn take_checkpointed(&mut self) -> Option<(GroupId, u64)> {
-        self.checkpointed_bytes.take()
+    /// Takes the group and size of the last completed checkpoint.
+    pub fn take_completed_checkpoint(&mut self) -> Option<(GroupId, u64)> {
+        self.completed_checkpoint.take()
     }
 
-    /// Adds the next records of the unfinished checkpoint, at least `step_bytes` of them, and its end after the last one.
+    /// Buffers at least `step_bytes` of the pending checkpoint's records, and its end record after the last one.
     fn continue_checkpoint(&mut self, step_bytes: usize) {
-        let Some(mut unfinished) = self.unfinished.take() else { return };
-        let group = unfinished.group;
-        let step_bytes = step_bytes.max(2 * std::mem::take(&mut unfinished.appended_bytes));
+        let Some(mut checkpoint) = self.pending_checkpoint.take() else { return };
+        let group = checkpoint.group;
+        let step_bytes = step_bytes.max(2 * std::mem::take(&mut checkpoint.appended_bytes));
         let mut bytes = 0;
         while bytes < step_bytes {
-            let Some(record) = unfinished.rest.next().or_else(|| unfinished.appended.pop_front()) else { break };
-            self.push(group, Kind::CheckpointRecord, &record);
+            let Some(record) = checkpoint.remaining.next().or_else(|| checkpoint.appended.pop_front()) else { break };
+            self.push(group, RecordKind::CheckpointRecord, &record);
             bytes += record.len();
         }
-        unfinished.bytes += bytes as u64;
+        checkpoint.bytes += bytes as u64;
         if bytes >= step_bytes {
-            self.unfinished = Some(unfinished);
+            self.pending_checkpoint = Some(checkpoint);
             return;
         }
-        self.checkpointed_bytes = Some((group, unfinished.bytes));
-        self.push(group, Kind::CheckpointEnd, &[]);
-        self.checkpoints_pending.push(Cleared { group, start: unfinished.start, gone: false });
+        self.completed_checkpoint = Some((group, checkpoint.bytes));
+        self.push(group, RecordKind::CheckpointEnd, &[]);
+        self.truncations_pending.push(TruncationPoint { group, start: checkpoint.start, is_removed: false });
     }
 
-    /// Records that a group is gone: none of its records are needed any more.
-    pub fn forget(&mut self, group: GroupId) {
-        self.unfinished.take_if(|unfinished| unfinished.group == group);
-        self.push(group, Kind::Forget, &[]);
-        self.checkpoints_pending.push(Cleared { group, start: self.tail, gone: true });
+    /// Records that a group was removed, so none of its records are needed any more.
+    pub fn remove_group(&mut self, group: GroupId) {
+        self.pending_checkpoint.take_if(|checkpoint| checkpoint.group == group);
+        self.push(group, RecordKind::RemoveGroup, &[]);
+        self.truncations_pending.push(TruncationPoint { group, start: self.tail, is_removed: true });
     }
 
-    /// How many bytes the next [`write`](Log::write) writes besides the next step of a checkpoint. The owner limits them by writing.
+    /// The bytes buffered for the next [`write`](Log::write), excluding the next checkpoint step. The owner bounds them by calling `write`.
     pub fn pending_bytes(&self) -> usize {
-        self.pending.len().saturating_sub(FRAME_HEADER)
+        self.pending.len().saturating_sub(FRAME_HEADER_BYTES)
     }
 
-    /// Writes what was appended, as one frame, or as several if a segment ends. Returns the position after it, which is not durable yet.
+    /// Writes the buffered records as one frame, or as several at a segment boundary. Returns the position after them, which is not durable
+    /// yet.
     ///
-    /// After [`LogError::Full`] the rest stays pending and the call may be retried. Every other error is final.
+    /// After [`LogError::Full`] the rest stays buffered and the call may be retried. Every other error is fatal.
     pub fn write(&mut self) -> Result<Position, LogError> {
-        self.sound()?;
+        self.check_not_poisoned()?;
         self.continue_checkpoint(self.checkpoint_step_bytes);
         while self.pending_bytes() > 0 {
             self.write_frame()?;
         }
-        self.checkpoints_written.append(&mut self.checkpoints_pending);
+        self.truncations_written.append(&mut self.truncations_pending);
         Ok(Position(self.tail))
     }
 
-    /// Makes the written frames durable. Everything below the returned position is.
+    /// Makes the written frames durable, and returns the durable position.
     pub fn sync(&mut self) -> Result<Position, LogError> {
-        self.sound()?;
-        while let Some(&segment) = self.dirty.first() {
+        self.check_not_poisoned()?;
+        while let Some(&segment) = self.dirty_segments.first() {
             self.disk.sync(segment).map_err(|error| self.poison("sync", segment, &error))?;
-            self.dirty.pop_first();
+            self.dirty_segments.pop_first();
         }
         self.synced = self.tail;
         self.floor_durable = self.floor_written;
-        for Cleared { group, start, gone } in std::mem::take(&mut self.checkpoints_written) {
-            match gone {
-                true => self.needs.remove(&group),
-                false => self.needs.insert(group, start),
+        for TruncationPoint { group, start, is_removed } in std::mem::take(&mut self.truncations_written) {
+            match is_removed {
+                true => self.retained_from.remove(&group),
+                false => self.retained_from.insert(group, start),
             };
         }
-        self.release()?;
+        self.release_segments()?;
         self.fill_spares()?;
         Ok(Position(self.synced))
     }
 
-    /// Writes an empty frame if the last records are durable but not attested by a later frame. Call it when idle. It does not sync;
-    /// returns whether it wrote.
+    /// Writes an empty frame if the last records are durable but not attested by a later frame. Call this when idle. It does not sync.
+    /// Returns whether it wrote a frame.
     pub fn attest(&mut self) -> Result<bool, LogError> {
-        self.sound()?;
+        self.check_not_poisoned()?;
         if self.attested >= self.content_end || self.synced < self.content_end || self.pending_bytes() > 0 {
             return Ok(false);
         }
-        self.pending.resize(FRAME_HEADER);
+        self.pending.resize(FRAME_HEADER_BYTES);
         self.write_frame()?;
         Ok(true)
     }
@@ -330,14 +335,14 @@ impl<D: Disk> Log<D> {
         Position(self.tail)
     }
 
-    /// How often the log was opened.
+    /// The run number: how many times the log was opened.
     pub fn run(&self) -> u64 {
         self.run
     }
 
-    /// How many bytes the segments with content take, without spares.
+    /// The total size of the live segments, excluding spares.
     pub fn bytes_in_use(&self) -> u64 {
-        self.live.len() as u64 * self.segment_bytes
+        self.live_segments.len() as u64 * self.segment_bytes
     }
 
     /// The size of a segment.
@@ -345,28 +350,28 @@ impl<D: Disk> Log<D> {
         self.segment_bytes
     }
 
-    /// The group that needs the oldest position; a checkpoint of it frees the most. `None` if no group needs anything.
-    pub fn oldest_need(&self) -> Option<(GroupId, Position)> {
-        self.needs.iter().min_by_key(|(_, at)| **at).map(|(group, at)| (*group, Position(*at)))
+    /// The group that retains the oldest position; checkpointing it frees the most space. `None` if no group has records.
+    pub fn oldest_retained(&self) -> Option<(GroupId, Position)> {
+        self.retained_from.iter().min_by_key(|(_, at)| **at).map(|(group, at)| (*group, Position(*at)))
     }
 
-    /// Whether the disk had no room for another spare segment. The remaining spares are for checkpoints and the protocols' own records, so
-    /// the owner must refuse clients' writes.
+    /// Whether the disk has no space for another spare segment. The remaining spares are for checkpoints and protocol records, so the owner
+    /// must reject client writes.
     pub fn is_full(&self) -> bool {
-        self.no_space && self.spares.len() < self.spares_wanted
+        self.out_of_space && self.spares.len() < self.spares_target
     }
 
-    /// Tries again to create the spare segments for which a full disk had no room. Returns whether the log is no longer full.
-    pub fn refill(&mut self) -> Result<bool, LogError> {
-        self.sound()?;
-        self.no_space = false;
+    /// Retries creating spare segments after the disk was full. Returns whether the log is no longer full.
+    pub fn refill_spares(&mut self) -> Result<bool, LogError> {
+        self.check_not_poisoned()?;
+        self.out_of_space = false;
         self.fill_spares()?;
         Ok(!self.is_full())
     }
 
     /// The error that poisoned the log, if any.
     pub fn failure(&self) -> Option<&LogError> {
-        self.failed.as_ref()
+        self.failure.as_ref()
     }
 
     /// The disk.
@@ -379,57 +384,57 @@ impl<D: Disk> Log<D> {
         &mut self.disk
     }
 
-    /// Returns the disk, as if the process had crashed: what was not written is lost, and what was not synced depends on the disk.
+    /// Returns the disk, as if the process had crashed: unwritten records are lost, and the fate of unsynced ones depends on the disk.
     pub fn into_disk(self) -> D {
         self.disk
     }
 
-    fn sound(&self) -> Result<(), LogError> {
-        match &self.failed {
+    fn check_not_poisoned(&self) -> Result<(), LogError> {
+        match &self.failure {
             Some(error) => Err(error.clone()),
             None => Ok(()),
         }
     }
 
     fn poison(&mut self, operation: &'static str, segment: u64, error: &io::Error) -> LogError {
-        let error = LogError::failed(operation, segment, error);
-        self.failed = Some(error.clone());
+        let error = LogError::io(operation, segment, error);
+        self.failure = Some(error.clone());
         error
     }
 
-    /// Records that a group has content from here on, if it had none.
-    fn need(&mut self, group: GroupId) {
-        self.needs.entry(group).or_insert(self.tail);
-        for cleared in self.checkpoints_pending.iter_mut().chain(&mut self.checkpoints_written) {
-            cleared.gone &= cleared.group != group;
+    /// Retains a group's records from the current position on, unless it already has earlier ones.
+    fn retain_group(&mut self, group: GroupId) {
+        self.retained_from.entry(group).or_insert(self.tail);
+        for truncation in self.truncations_pending.iter_mut().chain(&mut self.truncations_written) {
+            truncation.is_removed &= truncation.group != group;
         }
     }
 
-    fn push(&mut self, group: GroupId, kind: Kind, content: &[u8]) {
-        if self.failed.is_some() {
+    fn push(&mut self, group: GroupId, kind: RecordKind, content: &[u8]) {
+        if self.failure.is_some() {
             return;
         }
         if self.pending.is_empty() {
-            self.pending.resize(FRAME_HEADER);
+            self.pending.resize(FRAME_HEADER_BYTES);
         }
         self.pending.extend_from_slice(&record_header(group, kind.code(), content.len()));
         self.pending.extend_from_slice(content);
     }
 
-    /// Writes one frame with everything pending, or as much as fits into the segment.
+    /// Writes one frame with all buffered records, or as many as fit into the segment.
     fn write_frame(&mut self) -> Result<(), LogError> {
         if self.tail.is_multiple_of(self.segment_bytes) {
             self.begin_segment()?;
         }
-        let room = (self.segment_bytes - self.tail % self.segment_bytes) as usize;
-        let rest = if self.pending.len() > room { self.cut(room) } else { AlignedBuffer::default() };
-        let records = self.pending_bytes();
-        let floor = self.needs.values().copied().min().unwrap_or(self.synced);
+        let available = (self.segment_bytes - self.tail % self.segment_bytes) as usize;
+        let rest = if self.pending.len() > available { self.split_frame(available) } else { AlignedBuffer::default() };
+        let record_bytes = self.pending_bytes();
+        let floor = self.retained_from.values().copied().min().unwrap_or(self.synced);
         let segment = self.tail / self.segment_bytes;
-        let seed = Seed::new(self.salt, segment);
-        FrameHeader::seal(self.pending.as_mut_slice(), seed, self.tail, self.run, self.synced, floor);
-        self.pending.resize(self.pending.len().next_multiple_of(BLOCK));
-        self.dirty.insert(segment);
+        let seed = ChecksumSeed::new(self.salt, segment);
+        FrameHeader::encode(self.pending.as_mut_slice(), seed, self.tail, self.run, self.synced, floor);
+        self.pending.resize(self.pending.len().next_multiple_of(BLOCK_BYTES));
+        self.dirty_segments.insert(segment);
         let offset = self.tail % self.segment_bytes;
         if let Err(error) = self.disk.write(segment, offset, self.pending.as_slice()) {
             return Err(self.poison("write", segment, &error));
@@ -437,10 +442,10 @@ impl<D: Disk> Log<D> {
         self.tail += self.pending.len() as u64;
         self.attested = self.synced;
         self.floor_written = floor;
-        if records > 0 {
+        if record_bytes > 0 {
             self.content_end = self.tail;
         }
-        if rest.is_empty() && self.pending.capacity() <= BUFFER_BYTES_KEPT {
+        if rest.is_empty() && self.pending.capacity() <= RETAINED_BUFFER_BYTES_MAX {
             self.pending.resize(0);
         } else {
             self.pending = rest;
@@ -448,36 +453,36 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Shortens the pending frame to `room` bytes, splitting a record if necessary, and returns the rest as another frame.
-    fn cut(&mut self, room: usize) -> AlignedBuffer {
+    /// Shortens the pending frame to `available` bytes, splitting a record if necessary, and returns the rest as another frame.
+    fn split_frame(&mut self, available: usize) -> AlignedBuffer {
         let bytes = self.pending.as_mut_slice();
-        let mut at = FRAME_HEADER;
+        let mut at = FRAME_HEADER_BYTES;
         let record = loop {
-            let record = record_at(bytes, at).expect("pending records were encoded here");
-            if record.content.end > room {
+            let record = decode_record(bytes, at).expect("pending records were encoded here");
+            if record.content.end > available {
                 break record;
             }
             at = record.content.end;
         };
         let mut rest = AlignedBuffer::default();
-        rest.resize(FRAME_HEADER);
-        // A piece without content would be useless, so the record begins in the next frame instead.
-        let fits = room.saturating_sub(record.content.start).min(record.content.len());
-        if fits == 0 {
+        rest.resize(FRAME_HEADER_BYTES);
+        // An empty fragment would be useless, so the record starts in the next frame instead.
+        let fitting_bytes = available.saturating_sub(record.content.start).min(record.content.len());
+        if fitting_bytes == 0 {
             rest.extend_from_slice(&bytes[at..]);
             self.pending.resize(at);
             return rest;
         }
-        let first = record_header(record.group, record.code | MORE, fits);
-        bytes[at..at + RECORD_HEADER].copy_from_slice(&first);
-        let second = record_header(record.group, record.code | CONTINUED, record.content.len() - fits);
+        let first = record_header(record.group, record.code | MORE_FLAG, fitting_bytes);
+        bytes[at..at + RECORD_HEADER_BYTES].copy_from_slice(&first);
+        let second = record_header(record.group, record.code | CONTINUED_FLAG, record.content.len() - fitting_bytes);
         rest.extend_from_slice(&second);
-        rest.extend_from_slice(&bytes[record.content.start + fits..]);
-        self.pending.resize(room);
+        rest.extend_from_slice(&bytes[record.content.start + fitting_bytes..]);
+        self.pending.resize(available);
         rest
     }
 
-    /// Makes a spare segment the current one. Its header is durable before it gets its number.
+    /// Makes a spare segment the current one. Its header is synced before it is renamed.
     fn begin_segment(&mut self) -> Result<(), LogError> {
         let spare = self.take_spare()?;
         let segment = self.tail / self.segment_bytes;
@@ -489,51 +494,51 @@ impl<D: Disk> Log<D> {
             synced_through: self.synced,
         };
         let mut block = AlignedBuffer::default();
-        block.resize(BLOCK);
+        block.resize(BLOCK_BYTES);
         header.encode(block.as_mut_slice());
-        let begun = self.disk.write(spare, 0, block.as_slice()).and_then(|()| self.disk.sync(spare));
-        let there = begun.and_then(|()| self.disk.rename(spare, segment));
-        there.and_then(|()| self.disk.name(segment)).map_err(|error| self.poison("begin", segment, &error))?;
-        self.live.push_back(segment);
-        self.tail += BLOCK as u64;
+        let initialised = self.disk.write(spare, 0, block.as_slice()).and_then(|()| self.disk.sync(spare));
+        let renamed = initialised.and_then(|()| self.disk.rename(spare, segment));
+        renamed.and_then(|()| self.disk.record_newest(segment)).map_err(|error| self.poison("begin", segment, &error))?;
+        self.live_segments.push_back(segment);
+        self.tail += BLOCK_BYTES as u64;
         self.fill_spares()
     }
 
-    /// A ready spare segment. If there is none, waits for one or creates it.
+    /// Takes a ready spare segment. If there is none, waits for one or creates it.
     fn take_spare(&mut self) -> Result<u64, LogError> {
         self.fill_spares()?;
         if let Some(spare) = self.spares.pop_first() {
             return Ok(spare);
         }
         if self.preparing.is_none() {
-            self.no_space = false;
+            self.out_of_space = false;
             self.fill_spares()?;
         }
         if let Some(spare) = self.preparing {
-            self.await_spare(spare, true)?;
+            self.poll_spare(spare, true)?;
         }
         self.spares.pop_first().ok_or(LogError::Full { needed_bytes: self.segment_bytes })
     }
 
-    /// Has the disk prepare spares, one at a time, until there are enough or there is no room.
+    /// Prepares spares, one at a time, until there are enough or the disk is full.
     fn fill_spares(&mut self) -> Result<(), LogError> {
         loop {
             if let Some(spare) = self.preparing {
-                self.await_spare(spare, false)?;
+                self.poll_spare(spare, false)?;
             }
-            if self.preparing.is_some() || self.no_space || self.spares.len() >= self.spares_wanted {
+            if self.preparing.is_some() || self.out_of_space || self.spares.len() >= self.spares_target {
                 return Ok(());
             }
             let spare = self.next_spare();
             match self.disk.prepare(spare, self.segment_bytes) {
                 Ok(()) => self.preparing = Some(spare),
-                Err(error) => self.spare_refused(spare, &error)?,
+                Err(error) => self.handle_spare_error(spare, &error)?,
             }
         }
     }
 
-    fn await_spare(&mut self, spare: u64, wait: bool) -> Result<(), LogError> {
-        match self.disk.ready(spare, wait) {
+    fn poll_spare(&mut self, spare: u64, wait: bool) -> Result<(), LogError> {
+        match self.disk.poll_ready(spare, wait) {
             Ok(true) => {
                 self.preparing = None;
                 self.spares.insert(spare);
@@ -542,38 +547,37 @@ impl<D: Disk> Log<D> {
             Ok(false) => Ok(()),
             Err(error) => {
                 self.preparing = None;
-                self.spare_refused(spare, &error)
+                self.handle_spare_error(spare, &error)
             }
         }
     }
 
-    fn spare_refused(&mut self, spare: u64, error: &io::Error) -> Result<(), LogError> {
-        if !says_no_room(error) {
+    fn handle_spare_error(&mut self, spare: u64, error: &io::Error) -> Result<(), LogError> {
+        if !is_out_of_space(error) {
             return Err(self.poison("create", spare, error));
         }
-        self.no_space = true;
+        self.out_of_space = true;
         Ok(())
     }
 
     fn next_spare(&mut self) -> u64 {
-        self.spare_next += 1;
-        SPARE | self.spare_next
+        self.last_spare += 1;
+        SPARE_BIT | self.last_spare
     }
 
     /// Frees the segments that no group needs any more, oldest first, so that the others stay consecutive.
-    fn release(&mut self) -> Result<(), LogError> {
-        while self.live.len() > 1 && (self.live[0] + 1) * self.segment_bytes <= self.floor_durable {
-            let segment = self.live[0];
-            self.retire(segment)?;
-            self.live.pop_front();
+    fn release_segments(&mut self) -> Result<(), LogError> {
+        while self.live_segments.len() > 1 && (self.live_segments[0] + 1) * self.segment_bytes <= self.floor_durable {
+            let segment = self.live_segments[0];
+            self.recycle_segment(segment)?;
+            self.live_segments.pop_front();
         }
         Ok(())
     }
 
-    /// Turns a segment into a spare, or removes it if there are more than enough. The surplus spares are used next, so none has to be
-    /// created.
-    fn retire(&mut self, segment: u64) -> Result<(), LogError> {
-        if self.spares.len() >= self.spares_wanted + SPARES_ABOVE {
+    /// Turns a segment into a spare, or removes it if there are too many. Surplus spares save creating new ones later.
+    fn recycle_segment(&mut self, segment: u64) -> Result<(), LogError> {
+        if self.spares.len() >= self.spares_target + EXTRA_SPARES_MAX {
             return self.disk.remove(segment).map_err(|error| self.poison("remove", segment, &error));
         }
         let spare = self.next_spare();

@@ -1,21 +1,21 @@
-//! Snapshots: one group's applied state as a stream of bytes, for a file or a connection.
+//! The snapshot format: one group's applied state as a byte stream, for a file or a connection.
 //!
-//! A snapshot begins with a header that names its cluster and group, and the *mark*, the applied position of the state (opaque here; in
-//! practice an encoded frontier). Then come chunks of entries in the order in which they were added, and finally a chunk that counts them;
-//! without it the stream is incomplete. The checksum of each chunk is seeded with that of the previous one, and the first with that of the
-//! header. So chunks of two snapshots, or in another order, never form a valid one.
+//! A snapshot starts with a header that has its cluster, its group and its *mark*: the applied position of the state (opaque here; in
+//! practice an encoded frontier). Chunks of entries follow in insertion order, and a final chunk holds their totals; without it the stream
+//! is incomplete. Each chunk's checksum is seeded with the previous one, and the first with the header's. So reordered chunks, or chunks
+//! from two snapshots, never form a valid snapshot.
 //!
-//! | part | bytes |
+//! | part | fields and their sizes in bytes |
 //! | --- | --- |
-//! | header | `CONCURSN`, version (4), CRC-32 (4) of the version and all that follows in the header; cluster (8), node that made it (8), group (8), length of the mark (4), mark |
+//! | header | `CONCURSN`, version (4), CRC-32 (4) of the version and the rest of the header; cluster (8), source node (8), group (8), mark length (4), mark |
 //! | chunk | kind (1: entries 1, end 2), length (4), CRC-32 (4), content |
-//! | entries | each: length of the key (4), key, length of the value (4), value |
-//! | end | entries (8), bytes of keys and values (8) |
+//! | entries | for each: key length (4), key, value length (4), value |
+//! | end | entry count (8), total bytes of keys and values (8) |
 //!
-//! Lengths are little-endian. A reader trusts no length before the bytes have arrived: it allocates memory as they come, and no more than a
-//! chunk may have. It returns the entries of a chunk only once it has checked the whole chunk.
+//! Lengths are little-endian. The reader does not trust them: it allocates memory as bytes arrive, up to the maximum chunk size. It returns
+//! a chunk's entries only after it has verified the whole chunk.
 //!
-//! Not here: compression, encryption, and reading from the middle.
+//! Not here: compression, encryption and random access.
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
@@ -25,10 +25,10 @@ use bytes::{Buf, Bytes};
 use concur_core::GroupId;
 use thiserror::Error;
 
-/// The version that this program writes, and the newest that it reads.
+/// The format version that this release writes, and the newest that it reads.
 pub const FORMAT_VERSION: u32 = 1;
 
-/// A chunk ends when it has this many bytes; one with a large entry has more.
+/// The target chunk size. A chunk with a large entry exceeds it.
 const CHUNK_BYTES: usize = 64 << 10;
 /// The largest chunk; the key and value of an entry together must be smaller.
 pub const CHUNK_BYTES_MAX: usize = 256 << 20;
@@ -36,17 +36,17 @@ pub const CHUNK_BYTES_MAX: usize = 256 << 20;
 pub const MARK_BYTES_MAX: usize = 16 << 20;
 
 const MAGIC: &[u8; 8] = b"CONCURSN";
-const HEADER: usize = 44;
-const CHUNK_HEADER: usize = 9;
-const ENTRIES: u8 = 1;
-const END: u8 = 2;
+const HEADER_BYTES: usize = 44;
+const CHUNK_HEADER_BYTES: usize = 9;
+const ENTRIES_CHUNK: u8 = 1;
+const END_CHUNK: u8 = 2;
 
-/// What a snapshot holds.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHeader {
     /// The cluster.
     pub cluster: u64,
-    /// The node that made it.
+    /// The node that created the snapshot.
     pub node: u64,
     /// The group.
     pub group: GroupId,
@@ -54,37 +54,37 @@ pub struct SnapshotHeader {
     pub mark: Bytes,
 }
 
-/// Why a snapshot cannot be written or read.
+/// An error in reading or writing a snapshot.
 #[derive(Debug, Error)]
 pub enum SnapshotError {
     /// The stream failed, or ended early ([`ErrorKind::UnexpectedEof`]).
-    #[error("the snapshot's stream failed: {0}")]
+    #[error("snapshot I/O failed: {0}")]
     Io(#[from] io::Error),
 
-    /// It is no snapshot, or has changed since it was written.
+    /// The stream is corrupt or is not a snapshot.
     #[error("the snapshot is damaged{}: {what}. Discard it and take or fetch another", in_chunk(*chunk))]
     Damaged {
         /// The number of the chunk; 0 is the header, or the snapshot as a whole.
         chunk: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
 
-    /// A newer program wrote it.
-    #[error("the snapshot has format {found}, and this program reads up to {FORMAT_VERSION}. Use a newer concur")]
-    Newer {
+    /// A newer release wrote the snapshot.
+    #[error("the snapshot has format {found}, but this release reads formats up to {FORMAT_VERSION}. Use a newer concur")]
+    NewerFormat {
         /// Its format.
         found: u32,
     },
 
     /// An entry or mark is too large.
-    #[error("{what} of {bytes} bytes does not fit a snapshot; at most {bytes_max} do")]
+    #[error("{what} of {bytes} bytes is too large for a snapshot (limit {bytes_max} bytes)")]
     TooLarge {
         /// The part that is too large.
         what: &'static str,
         /// Its size.
         bytes: usize,
-        /// The largest size.
+        /// The limit.
         bytes_max: usize,
     },
 }
@@ -100,10 +100,10 @@ pub struct SnapshotWriter<W: Write> {
 }
 
 impl<W: Write> SnapshotWriter<W> {
-    /// Begins a snapshot. Use a buffered stream: each chunk takes two writes.
+    /// Starts a snapshot. Use a buffered stream: each chunk takes two writes.
     pub fn new(mut stream: W, header: &SnapshotHeader) -> Result<Self, SnapshotError> {
-        fits("a mark", header.mark.len(), MARK_BYTES_MAX)?;
-        let mut bytes = Vec::with_capacity(HEADER + header.mark.len());
+        check_size("a mark", header.mark.len(), MARK_BYTES_MAX)?;
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + header.mark.len());
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         bytes.extend_from_slice(&[0; 4]);
@@ -112,42 +112,42 @@ impl<W: Write> SnapshotWriter<W> {
         bytes.extend_from_slice(&header.group.0.to_le_bytes());
         bytes.extend_from_slice(&(header.mark.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&header.mark);
-        let crc = header_crc(&bytes[..HEADER], &header.mark);
+        let crc = header_crc(&bytes[..HEADER_BYTES], &header.mark);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         stream.write_all(&bytes)?;
         Ok(SnapshotWriter { stream, chunk: Vec::new(), crc, entries: 0, bytes: 0 })
     }
 
     /// Adds an entry.
-    pub fn entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError> {
-        fits("an entry", key.len().saturating_add(value.len()), CHUNK_BYTES_MAX - 8)?;
+    pub fn write_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError> {
+        check_size("an entry", key.len().saturating_add(value.len()), CHUNK_BYTES_MAX - 8)?;
         if self.chunk.len() + 8 + key.len() + value.len() > CHUNK_BYTES.max(8 + key.len() + value.len()) {
-            self.flush_chunk(ENTRIES)?;
+            self.flush_chunk(ENTRIES_CHUNK)?;
         }
-        for part in [key, value] {
-            self.chunk.extend_from_slice(&(part.len() as u32).to_le_bytes());
-            self.chunk.extend_from_slice(part);
+        for field in [key, value] {
+            self.chunk.extend_from_slice(&(field.len() as u32).to_le_bytes());
+            self.chunk.extend_from_slice(field);
         }
         self.entries += 1;
         self.bytes += (key.len() + value.len()) as u64;
         Ok(())
     }
 
-    /// Ends the snapshot, flushes the stream and returns it. It does not sync what lies behind the stream.
+    /// Finishes the snapshot, then flushes and returns the stream. The underlying file is not synced.
     pub fn finish(mut self) -> Result<W, SnapshotError> {
         if !self.chunk.is_empty() {
-            self.flush_chunk(ENTRIES)?;
+            self.flush_chunk(ENTRIES_CHUNK)?;
         }
         self.chunk.extend_from_slice(&self.entries.to_le_bytes());
         self.chunk.extend_from_slice(&self.bytes.to_le_bytes());
-        self.flush_chunk(END)?;
+        self.flush_chunk(END_CHUNK)?;
         self.stream.flush()?;
         Ok(self.stream)
     }
 
     fn flush_chunk(&mut self, kind: u8) -> Result<(), SnapshotError> {
         self.crc = chunk_crc(self.crc, kind, &self.chunk);
-        let mut header = [kind; CHUNK_HEADER];
+        let mut header = [kind; CHUNK_HEADER_BYTES];
         header[1..5].copy_from_slice(&(self.chunk.len() as u32).to_le_bytes());
         header[5..9].copy_from_slice(&self.crc.to_le_bytes());
         self.stream.write_all(&header)?;
@@ -169,14 +169,14 @@ pub struct SnapshotReader<R: Read> {
     entries: u64,
     bytes: u64,
     /// Whether the end was reached or an error returned.
-    over: bool,
+    finished: bool,
 }
 
 impl<R: Read> SnapshotReader<R> {
     /// Reads and checks the header.
     pub fn new(mut stream: R) -> Result<Self, SnapshotError> {
         let damaged = |what| SnapshotError::Damaged { chunk: 0, what };
-        let mut fixed = [0; HEADER];
+        let mut fixed = [0; HEADER_BYTES];
         stream.read_exact(&mut fixed)?;
         let mut fields = &fixed[..];
         if fields.copy_to_bytes(8) != MAGIC[..] {
@@ -184,7 +184,7 @@ impl<R: Read> SnapshotReader<R> {
         }
         let (version, crc) = (fields.get_u32_le(), fields.get_u32_le());
         if version > FORMAT_VERSION {
-            return Err(SnapshotError::Newer { found: version });
+            return Err(SnapshotError::NewerFormat { found: version });
         }
         let (cluster, node, group) = (fields.get_u64_le(), fields.get_u64_le(), GroupId(fields.get_u64_le()));
         let mark_bytes = fields.get_u32_le() as usize;
@@ -193,10 +193,10 @@ impl<R: Read> SnapshotReader<R> {
         }
         let mark = read_bytes(&mut stream, mark_bytes)?;
         if header_crc(&fixed, &mark) != crc {
-            return Err(damaged("its header is not as it was written"));
+            return Err(damaged("header checksum mismatch"));
         }
         let header = SnapshotHeader { cluster, node, group, mark: mark.into() };
-        Ok(SnapshotReader { stream, header, rest: Bytes::new(), crc, chunk: 0, entries: 0, bytes: 0, over: false })
+        Ok(SnapshotReader { stream, header, rest: Bytes::new(), crc, chunk: 0, entries: 0, bytes: 0, finished: false })
     }
 
     /// The header.
@@ -210,9 +210,9 @@ impl<R: Read> SnapshotReader<R> {
                 return Ok(None);
             }
         }
-        let (key, value) = match (self.part(), self.part()) {
+        let (key, value) = match (self.take_field(), self.take_field()) {
             (Some(key), Some(value)) => (key, value),
-            _ => return Err(self.damaged("an entry does not end within its chunk")),
+            _ => return Err(self.damaged("an entry extends past the end of its chunk")),
         };
         self.entries += 1;
         self.bytes += (key.len() + value.len()) as u64;
@@ -222,30 +222,30 @@ impl<R: Read> SnapshotReader<R> {
     /// Reads the next chunk; returns whether it was the last.
     fn read_chunk(&mut self) -> Result<bool, SnapshotError> {
         self.chunk += 1;
-        let mut header = [0; CHUNK_HEADER];
+        let mut header = [0; CHUNK_HEADER_BYTES];
         self.stream.read_exact(&mut header)?;
         let (kind, mut fields) = (header[0], &header[1..]);
         let (bytes, crc) = (fields.get_u32_le() as usize, fields.get_u32_le());
         if bytes > CHUNK_BYTES_MAX {
-            return Err(self.damaged("it is too long"));
+            return Err(self.damaged("the chunk is too long"));
         }
         let content = read_bytes(&mut self.stream, bytes)?;
         self.crc = chunk_crc(self.crc, kind, &content);
         if self.crc != crc {
-            return Err(self.damaged("it is not as it was written"));
+            return Err(self.damaged("checksum mismatch"));
         }
         match kind {
-            ENTRIES => {
+            ENTRIES_CHUNK => {
                 self.rest = content.into();
                 Ok(false)
             }
-            END if content[..] == [self.entries.to_le_bytes(), self.bytes.to_le_bytes()].concat() => Ok(true),
-            END => Err(self.damaged("it counts other entries")),
-            _ => Err(self.damaged("it is of no known kind")),
+            END_CHUNK if content[..] == [self.entries.to_le_bytes(), self.bytes.to_le_bytes()].concat() => Ok(true),
+            END_CHUNK => Err(self.damaged("the totals do not match the entries")),
+            _ => Err(self.damaged("unknown chunk kind")),
         }
     }
 
-    fn part(&mut self) -> Option<Bytes> {
+    fn take_field(&mut self) -> Option<Bytes> {
         let bytes = self.rest.try_get_u32_le().ok()? as usize;
         (bytes <= self.rest.len()).then(|| self.rest.split_to(bytes))
     }
@@ -259,17 +259,17 @@ impl<R: Read> Iterator for SnapshotReader<R> {
     type Item = Result<(Bytes, Bytes), SnapshotError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.over {
+        if self.finished {
             return None;
         }
         let next = self.advance().transpose();
-        self.over = !matches!(next, Some(Ok(_)));
+        self.finished = !matches!(next, Some(Ok(_)));
         next
     }
 }
 
 impl SnapshotReader<BufReader<File>> {
-    /// Reads a file.
+    /// Opens a snapshot file.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
         Self::new(BufReader::with_capacity(4 * CHUNK_BYTES, File::open(path)?))
     }
@@ -279,7 +279,7 @@ fn in_chunk(chunk: u64) -> String {
     if chunk == 0 { String::new() } else { format!(" in chunk {chunk}") }
 }
 
-fn fits(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), SnapshotError> {
+fn check_size(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), SnapshotError> {
     if bytes > bytes_max { Err(SnapshotError::TooLarge { what, bytes, bytes_max }) } else { Ok(()) }
 }
 
@@ -291,8 +291,8 @@ fn header_crc(fixed: &[u8], mark: &[u8]) -> u32 {
     crc.finalize()
 }
 
-fn chunk_crc(before: u32, kind: u8, content: &[u8]) -> u32 {
-    let mut crc = crc32fast::Hasher::new_with_initial(before);
+fn chunk_crc(previous_crc: u32, kind: u8, content: &[u8]) -> u32 {
+    let mut crc = crc32fast::Hasher::new_with_initial(previous_crc);
     crc.update(&[kind]);
     crc.update(&(content.len() as u32).to_le_bytes());
     crc.update(content);
@@ -320,7 +320,7 @@ mod tests {
 
     fn snapshot(entries: &[(Bytes, Bytes)]) -> Vec<u8> {
         let mut writer = SnapshotWriter::new(Vec::new(), &header()).expect("begins");
-        entries.iter().for_each(|(key, value)| writer.entry(key, value).expect("writes"));
+        entries.iter().for_each(|(key, value)| writer.write_entry(key, value).expect("writes"));
         writer.finish().expect("ends")
     }
 
@@ -339,40 +339,40 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_reader_refuses_changed_bytes_and_early_ends() {
-        let whole = snapshot(&entries(20, 40));
-        for at in 0..whole.len() {
-            let mut hurt = whole.clone();
-            hurt[at] ^= 0x40;
-            assert!(read(&hurt).is_err(), "byte {at}");
-            assert!(matches!(read(&whole[..at]), Err(SnapshotError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof), "end {at}");
+    fn reader_rejects_corruption_and_truncation() {
+        let intact = snapshot(&entries(20, 40));
+        for at in 0..intact.len() {
+            let mut corrupted = intact.clone();
+            corrupted[at] ^= 0x40;
+            assert!(read(&corrupted).is_err(), "byte {at}");
+            assert!(matches!(read(&intact[..at]), Err(SnapshotError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof), "end {at}");
         }
     }
 
     #[test]
-    fn snapshot_reader_refuses_missing_and_moved_chunks() {
+    fn reader_rejects_missing_and_moved_chunks() {
         let written = entries(3, CHUNK_BYTES);
-        let whole = snapshot(&written);
-        let first = HEADER + 4;
-        let second = first + CHUNK_HEADER + 8 + written[0].0.len() + written[0].1.len();
-        let without = [&whole[..first], &whole[second..]].concat();
+        let intact = snapshot(&written);
+        let first = HEADER_BYTES + 4;
+        let second = first + CHUNK_HEADER_BYTES + 8 + written[0].0.len() + written[0].1.len();
+        let without = [&intact[..first], &intact[second..]].concat();
         assert!(matches!(read(&without), Err(SnapshotError::Damaged { chunk: 1, .. })));
     }
 
     #[test]
-    fn snapshot_reader_allocates_only_for_arrived_bytes() {
-        let mut hurt = snapshot(&entries(1, 10));
-        hurt[40..44].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(matches!(read(&hurt), Err(SnapshotError::Damaged { chunk: 0, .. })));
-        let mut hurt = snapshot(&entries(1, 10));
-        hurt[49..53].copy_from_slice(&(CHUNK_BYTES_MAX as u32).to_le_bytes());
-        assert!(matches!(read(&hurt), Err(SnapshotError::Io(_))));
+    fn reader_allocates_only_for_received_bytes() {
+        let mut corrupted = snapshot(&entries(1, 10));
+        corrupted[40..44].copy_from_slice(&u32::MAX.to_le_bytes());
+        assert!(matches!(read(&corrupted), Err(SnapshotError::Damaged { chunk: 0, .. })));
+        let mut corrupted = snapshot(&entries(1, 10));
+        corrupted[49..53].copy_from_slice(&(CHUNK_BYTES_MAX as u32).to_le_bytes());
+        assert!(matches!(read(&corrupted), Err(SnapshotError::Io(_))));
     }
 
     #[test]
-    fn snapshot_of_a_newer_format_is_refused() {
+    fn newer_format_is_rejected() {
         let mut newer = snapshot(&[]);
         newer[8] = 2;
-        assert!(matches!(read(&newer), Err(SnapshotError::Newer { found: 2 })));
+        assert!(matches!(read(&newer), Err(SnapshotError::NewerFormat { found: 2 })));
     }
 }

@@ -32,10 +32,10 @@ pub(crate) fn check(path: &[&Certificate], root: &Certificate, now: UnixTime, us
     Ok(())
 }
 
-/// Refuses a certificate with a critical extension that Go does not handle. The error completes the sentence "the certificate …".
+/// Rejects a certificate with a critical extension that Go does not handle. The error completes the sentence "the certificate …".
 pub(crate) fn check_critical_extensions(certificate: &Certificate) -> Result<(), String> {
     match &certificate.unhandled_critical_extension {
-        Some(id) => Err(format!("has the unsupported critical extension {}: reissue it without", x509::dotted(id))),
+        Some(id) => Err(format!("has the unsupported critical extension {}: reissue it without that extension", x509::format_oid(id))),
         None => Ok(()),
     }
 }
@@ -55,10 +55,10 @@ fn check_ca(ca: &Certificate, intermediates_below: usize, now: UnixTime, usage: 
     }
     check_critical_extensions(ca)?;
     if now.as_secs() < ca.not_before_secs {
-        return Err(format!("is not valid before {}: check the clocks", date(ca.not_before_secs)));
+        return Err(format!("is not valid before {}: check the clocks", format_date(ca.not_before_secs)));
     }
     if now.as_secs() > ca.not_after_secs {
-        return Err(format!("expired on {}: renew it", date(ca.not_after_secs)));
+        return Err(format!("expired on {}: renew it", format_date(ca.not_after_secs)));
     }
     if let Some(limit) = ca.path_length_max.filter(|limit| intermediates_below > *limit) {
         return Err(format!("has a path length limit of {limit}, and the chain below it has {intermediates_below} intermediate CAs"));
@@ -71,7 +71,7 @@ fn check_ca(ca: &Certificate, intermediates_below: usize, now: UnixTime, usage: 
     Ok(())
 }
 
-fn date(unix_secs: u64) -> String {
+fn format_date(unix_secs: u64) -> String {
     let date = x509_cert::der::DateTime::from_unix_duration(std::time::Duration::from_secs(unix_secs));
     date.map_or_else(|_| format!("Unix time {unix_secs}"), |date| date.to_string())
 }
@@ -79,7 +79,7 @@ fn date(unix_secs: u64) -> String {
 /// Policy validation (RFC 5280 §6.1). Any policy is acceptable, so the deepest level of the policy tree is all that matters.
 fn satisfies_policies(path: &[&Certificate]) -> bool {
     let mut expected = BTreeSet::from([ANY_POLICY]);
-    // Each counts the certificates that may follow before its restriction applies.
+    // Each counter is the number of certificates that may follow before its restriction applies.
     let [mut explicit, mut mapping, mut any] = [path.len() + 1; 3];
     for (index, certificate) in path.iter().enumerate().rev() {
         let (is_leaf, is_self_issued) = (index == 0, certificate.issuer == certificate.subject);

@@ -1,5 +1,4 @@
-//! The cryptography that is spoken: *ring*'s, and signatures on the curve P-521, which it has not and etcd's own certificates
-//! (`--auto-tls`) have.
+//! The crypto provider: *ring*, extended with P-521 signatures. *ring* lacks P-521, but etcd's `--auto-tls` certificates use it.
 
 use p521::SecretKey;
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
@@ -13,48 +12,51 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use std::sync::{Arc, LazyLock};
 
-/// *ring*'s, and P-521.
+/// Returns *ring*'s provider with P-521 support added.
 pub(crate) fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &Keys, ..ring::default_provider() }
+    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &KeyLoader, ..ring::default_provider() }
 }
 
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let with = |rings: Algorithms, added: Algorithms| -> Algorithms { [rings, added].concat().leak() };
-    let rings = ring::default_provider().signature_verification_algorithms;
-    // TLS 1.2 names a hash there, and leaves the curve open.
-    let mapping = rings.mapping.iter().map(|(scheme, algorithms)| match scheme {
-        SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, with(algorithms, &ON_P521[..1])),
-        SignatureScheme::ECDSA_NISTP384_SHA384 => (*scheme, with(algorithms, &ON_P521[1..2])),
+    let concat = |ring_algorithms: Algorithms, added: Algorithms| -> Algorithms { [ring_algorithms, added].concat().leak() };
+    let ring_algorithms = ring::default_provider().signature_verification_algorithms;
+    // In TLS 1.2, these schemes specify only the hash, not the curve.
+    let mapping = ring_algorithms.mapping.iter().map(|(scheme, algorithms)| match scheme {
+        SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, concat(algorithms, &P521_ALGORITHMS[..1])),
+        SignatureScheme::ECDSA_NISTP384_SHA384 => (*scheme, concat(algorithms, &P521_ALGORITHMS[1..2])),
         _ => (*scheme, *algorithms),
     });
-    let own: (_, Algorithms) = (SignatureScheme::ECDSA_NISTP521_SHA512, &ON_P521[2..]);
-    WebPkiSupportedAlgorithms { all: with(rings.all, &ON_P521), mapping: mapping.chain([own]).collect::<Vec<_>>().leak() }
+    let p521_scheme: (_, Algorithms) = (SignatureScheme::ECDSA_NISTP521_SHA512, &P521_ALGORITHMS[2..]);
+    WebPkiSupportedAlgorithms {
+        all: concat(ring_algorithms.all, &P521_ALGORITHMS),
+        mapping: mapping.chain([p521_scheme]).collect::<Vec<_>>().leak(),
+    }
 });
 
-/// By the length of their hashes.
-static ON_P521: [&dyn SignatureVerificationAlgorithm; 3] = [
-    &P521 { id: alg_id::ECDSA_SHA256, hash: |message| Sha256::digest(message).to_vec() },
-    &P521 { id: alg_id::ECDSA_SHA384, hash: |message| Sha384::digest(message).to_vec() },
-    &P521 { id: alg_id::ECDSA_SHA512, hash: |message| Sha512::digest(message).to_vec() },
+/// Ordered by hash length.
+static P521_ALGORITHMS: [&dyn SignatureVerificationAlgorithm; 3] = [
+    &P521Verifier { id: alg_id::ECDSA_SHA256, hash: |message| Sha256::digest(message).to_vec() },
+    &P521Verifier { id: alg_id::ECDSA_SHA384, hash: |message| Sha384::digest(message).to_vec() },
+    &P521Verifier { id: alg_id::ECDSA_SHA512, hash: |message| Sha512::digest(message).to_vec() },
 ];
 
-/// Verifies signatures on P-521 over one hash.
+/// Verifies P-521 signatures with one hash function.
 #[derive(Debug)]
-struct P521 {
+struct P521Verifier {
     id: AlgorithmIdentifier,
     hash: fn(&[u8]) -> Vec<u8>,
 }
 
-impl P521 {
+impl P521Verifier {
     fn verify(&self, public_key: &[u8], message: &[u8], signed: &[u8]) -> Result<(), signature::Error> {
         let (key, signed) = (VerifyingKey::from_sec1_bytes(public_key)?, Signature::from_der(signed)?);
         key.verify_prehash(&(self.hash)(message), &signed)
     }
 }
 
-impl SignatureVerificationAlgorithm for P521 {
+impl SignatureVerificationAlgorithm for P521Verifier {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         self.verify(public_key, message, signature).map_err(|_| InvalidSignature)
     }
@@ -68,11 +70,11 @@ impl SignatureVerificationAlgorithm for P521 {
     }
 }
 
-/// Reads private keys.
+/// Loads private keys.
 #[derive(Debug)]
-struct Keys;
+struct KeyLoader;
 
-impl KeyProvider for Keys {
+impl KeyProvider for KeyLoader {
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn rustls::sign::SigningKey>, Error> {
         if let Ok(key) = ring::sign::any_supported_type(&der) {
             return Ok(key);
@@ -84,18 +86,18 @@ impl KeyProvider for Keys {
         };
         let key = key.ok_or_else(|| {
             Error::General(
-                "keys are RSA of 2048 to 4096 bits, ECDSA on P-256, P-384 or P-521 with the public key beside it, or Ed25519".into(),
+                "the key must be RSA (2048 to 4096 bits), ECDSA (P-256, P-384 or P-521, including the public key) or Ed25519".into(),
             )
         })?;
-        Ok(Arc::new(Key(Arc::new(key.into()))))
+        Ok(Arc::new(P521Key(Arc::new(key.into()))))
     }
 }
 
-/// A private key on P-521.
+/// A P-521 private key.
 #[derive(Debug)]
-struct Key(Arc<SigningKey>);
+struct P521Key(Arc<SigningKey>);
 
-impl rustls::sign::SigningKey for Key {
+impl rustls::sign::SigningKey for P521Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         offered.contains(&self.scheme()).then(|| Box::new(Self(self.0.clone())) as _)
     }
@@ -109,7 +111,7 @@ impl rustls::sign::SigningKey for Key {
     }
 }
 
-impl Signer for Key {
+impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let signed: Result<DerSignature, _> = signature::Signer::try_sign(&*self.0, message);
         signed.map(|signed| signed.as_bytes().to_vec()).map_err(|_| Error::General("signing failed".into()))

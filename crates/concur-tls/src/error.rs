@@ -1,93 +1,93 @@
-//! What can be wrong with files, and what to do.
+//! TLS configuration errors.
 
 use std::path::PathBuf;
 
-/// Why TLS cannot be set up. Each says what to do.
+/// An error in the TLS configuration. Each message suggests a fix.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A listener is to speak TLS and has nothing to show.
+    /// A TLS listener has no certificate.
     #[error(
-        "error[C064]: {address} asks for TLS, and there is no certificate for {whom}. Name one and its key (--{prefix}cert-file, \
-         --{prefix}key-file), or say --{prefix}auto-tls for one that encrypts and proves nothing"
+        "error[C064]: {address} uses TLS, but there is no certificate for {whom}. Set --{prefix}cert-file and --{prefix}key-file, or pass \
+         --{prefix}auto-tls for a self-signed certificate, which encrypts but does not authenticate"
     )]
     NoCertificate {
-        /// The listener.
+        /// The listener's address.
         address: String,
         /// `clients` or `peers`.
         whom: &'static str,
-        /// What their flags begin with.
+        /// The prefix of the corresponding flags.
         prefix: &'static str,
     },
-    /// One of certificate and key is not named.
-    #[error("error[C064]: a certificate goes with its key: name both ({present} is named alone)")]
+    /// Only one of the certificate and the key is set.
+    #[error("error[C064]: a certificate and its key must be set together, but only {present} is set")]
     HalfAPair {
-        /// The one that is.
+        /// The file that is set.
         present: String,
     },
     /// A file cannot be read.
-    #[error("error[C065]: {what} cannot be read: {}: {source}. Correct the path, or its permissions for this user", path.display())]
+    #[error("error[C065]: cannot read the {what} at {}: {source}. Check the path, and its permissions for this user", path.display())]
     Unreadable {
-        /// What it should hold.
+        /// The expected contents.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// The operating system's answer.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// A file holds something else.
+    /// A file does not contain the expected PEM section.
     #[error("error[C066]: there is no {what} in {}{found}. It must be PEM: {expected}", path.display())]
     NotPem {
-        /// What it should hold.
+        /// The expected contents.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// What was found in its place, or empty.
+        /// A description of the actual contents, or empty.
         found: String,
-        /// The line that it begins with.
+        /// The expected PEM header line.
         expected: &'static str,
     },
-    /// The key is another certificate's, or of a kind that is not spoken.
+    /// The key does not match the certificate, or its type is unsupported.
     #[error(
-        "error[C067]: the key in {} does not go with the certificate in {}: {why}. Name the key that the certificate was made for",
+        "error[C067]: the key in {} does not match the certificate in {}: {why}. Use the key that the certificate was issued for",
         key.display(),
         certificate.display()
     )]
     KeyMismatch {
-        /// The key's file.
+        /// The key file.
         key: PathBuf,
-        /// The certificate's.
+        /// The certificate file.
         certificate: PathBuf,
-        /// What was found.
+        /// The cause.
         why: String,
     },
-    /// The authorities, or the list of revoked certificates, cannot be used.
-    #[error("error[C066]: what {} holds cannot be used: {why}", path.display())]
+    /// A certificate file or a certificate revocation list is malformed.
+    #[error("error[C066]: cannot use the contents of {}: {why}", path.display())]
     Unusable {
         /// The file.
         path: PathBuf,
-        /// What was found.
+        /// The cause.
         why: String,
     },
-    /// There is no authority to trust.
+    /// No CA is available.
     #[error(
-        "error[C064]: no authority is named, and the operating system knows none ({why}): name a file of them ({flag}), or install your \
-         system's certificates"
+        "error[C064]: no CA file is set, and the system's trust store is empty ({why}): set a CA file ({flag}), or install the system's \
+         CA certificates"
     )]
     NoAuthorities {
-        /// The flag that names them.
+        /// The flags that set a CA file.
         flag: &'static str,
-        /// Why the system's are missing.
+        /// The reason that the system's CAs are unavailable.
         why: String,
     },
-    /// A cipher suite or a version that is not spoken.
-    #[error("error[C069]: {what}; there are {known}")]
+    /// A cipher suite or TLS version is unsupported.
+    #[error("error[C069]: {what}; the supported values are {known}")]
     Unknown {
-        /// What was asked for.
+        /// The problem.
         what: String,
-        /// What there is.
+        /// The supported values.
         known: String,
     },
-    /// A certificate could not be made.
-    #[error("a certificate could not be made: {0}")]
+    /// Generating a self-signed certificate failed.
+    #[error("cannot generate a certificate: {0}")]
     Making(String),
 }

@@ -1,13 +1,13 @@
 //! Entry points for `tools/parser-fuzz`.
 
-use crate::restate::Restated;
+use crate::normalization::NormalizedCertificate;
 
-/// A certificate as webpki receives it.
+/// Returns a certificate in the form that is passed to webpki.
 pub fn restate(certificate: &[u8]) -> Vec<u8> {
-    Restated::of(&certificate.into()).certificate().to_vec()
+    NormalizedCertificate::new(&certificate.into()).certificate().to_vec()
 }
 
 /// The common name of a certificate's subject.
 pub fn common_name(certificate: &[u8]) -> Option<String> {
-    crate::inspect::common_name(&certificate.into())
+    crate::certificate_info::common_name(&certificate.into())
 }

@@ -1,28 +1,30 @@
-//! TLS for listeners and callers: certificates from files that may change, and what is verified.
+//! TLS for listeners and dialers, with certificate reloading and etcd-compatible verification.
 //!
-//! Internal: only what the public crates, such as `concur`, re-export from here is stable.
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 //!
-//! [`TlsOptions`] names files, as etcd's flags do. [`ServerTls`] is a listener's side of them, and [`Dialer`] the side of whoever
-//! connects. Both look at their files at each handshake, in a thread for what may block. A certificate, key, list of authorities or of
-//! revoked certificates that was replaced counts from the next connection on, and open connections go on. If the files cannot be
-//! used (half of a pair was replaced, say), the log says so once and the last good ones stay.
+//! [`TlsOptions`] names the files, like etcd's flags. [`ServerTls`] accepts connections and [`Dialer`] opens them. Both check their files
+//! at each handshake, on a blocking thread. A replaced certificate, key, CA file or CRL takes effect with the next connection, and open
+//! connections are unaffected. If the new files are unusable, for example because only half of a key pair was replaced, the error is logged
+//! once and the previous files stay in use.
 //!
-//! A listener that names authorities accepts only callers whose certificate one of them signed, or that is itself among them, that is not
-//! revoked, and whose names are allowed: what etcd accepts, by the rules of Go's TLS (`trust`). [`ServerTls::accept`] returns the verified
-//! common name ([`ClientName`]) if the listener is told to authenticate by it. A caller verifies the name that it dialled.
-//! [`self_signed`] makes a certificate that encrypts and proves nothing.
+//! A listener with a CA file accepts a client only if its certificate is signed by one of the CAs or is itself in the file, is not revoked,
+//! and has an allowed name. These are the rules of Go's TLS, which etcd uses (`trust`). [`ServerTls::accept`] returns the verified common
+//! name ([`ClientName`]) if client certificate authentication is enabled. A dialer verifies the host name that it dialled. [`self_signed`]
+//! generates a certificate that encrypts but does not authenticate.
 //!
-//! It speaks TLS 1.2 and 1.3, by rustls on ring, with keys on P-521 besides. A handshake has a time limit, and refused callers are logged
-//! with their address, a few a second.
+//! The crate supports TLS 1.2 and 1.3 through rustls and *ring*, plus P-521 keys. Handshakes have a timeout. Rejected connections are
+//! logged with their address, at most a few per second.
 //!
-//! What is not here: whether TLS is used (the addresses say so), HTTP, and what a user may do.
+//! Addresses determine whether TLS is used. HTTP and authorisation are implemented elsewhere.
 
+#[cfg(feature = "connections")]
+mod certificate_info;
 #[cfg(feature = "connections")]
 mod chain;
 #[cfg(feature = "connections")]
 mod crypto;
 #[cfg(feature = "connections")]
-mod dial;
+mod dialer;
 mod error;
 #[cfg(feature = "connections")]
 mod files;
@@ -30,20 +32,18 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 #[cfg(feature = "connections")]
-mod inspect;
+mod listener;
 #[cfg(feature = "connections")]
-mod listen;
+mod normalization;
 #[cfg(feature = "connections")]
 mod pem;
+mod policy;
 #[cfg(all(test, feature = "connections"))]
 mod reconnect_tests;
 #[cfg(feature = "connections")]
-mod restate;
+mod revocation;
 #[cfg(feature = "connections")]
-mod revoked;
-mod rules;
-#[cfg(feature = "connections")]
-mod signed;
+mod self_signed_certificate;
 #[cfg(feature = "connections")]
 mod stream;
 #[cfg(feature = "connections")]
@@ -51,84 +51,83 @@ mod suites;
 #[cfg(feature = "connections")]
 mod trust;
 #[cfg(feature = "connections")]
-mod verify;
+mod verifiers;
 #[cfg(feature = "connections")]
 mod x509;
 
 use std::path::PathBuf;
 
 #[cfg(feature = "connections")]
-pub use dial::{Connector, Dialer};
+pub use dialer::{Connector, Dialer};
 pub use error::TlsError;
 #[cfg(feature = "connections")]
-pub use listen::ServerTls;
+pub use listener::ServerTls;
 #[cfg(feature = "connections")]
 pub use pem::{private_key, public_key};
-pub use rules::{Rules, Version};
+pub use policy::{TlsPolicy, Version};
 #[cfg(feature = "connections")]
-pub use signed::self_signed;
+pub use self_signed_certificate::self_signed;
 #[cfg(feature = "connections")]
 pub use stream::Stream;
 
-/// The scheme of an address that is reached by TLS.
+/// The scheme prefix of a TLS address.
 pub const HTTPS: &str = "https://";
 
-/// The common name of a client's certificate, which an authority signed; empty if it has none. In the extensions of each of its requests,
-/// where the listener authenticates clients by their certificates.
+/// The common name of a verified client certificate, or empty if it has none. If the listener authenticates clients by certificate, this is
+/// in the extensions of each request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClientName(pub std::sync::Arc<str>);
 
-/// The files of one kind of connection, clients' or peers'. An empty path is no file.
+/// The TLS settings for client or for peer connections. An empty path means that the file is not set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TlsOptions {
-    /// The certificate that listeners show, with what signed it behind it; PEM.
+    /// The certificate that listeners present, followed by its intermediates, in PEM.
     pub cert_file: PathBuf,
-    /// Its key; PEM.
+    /// The private key for `cert_file`, in PEM.
     pub key_file: PathBuf,
-    /// The certificate that is shown when dialling; empty: the listeners'.
+    /// The certificate to present when dialling; if empty, `cert_file`.
     pub client_cert_file: PathBuf,
-    /// Its key.
+    /// The private key for `client_cert_file`.
     pub client_key_file: PathBuf,
-    /// The authorities that others' certificates are to be signed by; PEM. Empty: the operating system's. A listener that is given
-    /// some takes nobody without a certificate.
+    /// The CAs that verify the other side, in PEM; if empty, the system's trust store. If set, listeners require a client certificate.
     pub trusted_ca_file: PathBuf,
-    /// Whether callers must show a certificate, and are who it says they are.
+    /// Whether to require client certificates and authenticate clients by their common name.
     pub client_cert_auth: bool,
-    /// Certificates that count no more; PEM or DER.
+    /// The certificate revocation list, in PEM or DER.
     pub crl_file: PathBuf,
-    /// Whether listeners without a certificate make one themselves, and those who dial do not verify.
+    /// Whether listeners without a certificate generate a self-signed one, and dialers without a CA file skip verification.
     pub auto: bool,
-    /// The common names to accept, from clients and from dialled servers. Empty: all.
+    /// The common names to accept from clients and dialled servers; if empty, all.
     pub allowed_names: Vec<String>,
-    /// The host names to accept in the certificates of clients and of dialled servers. Empty: all.
+    /// The host names to accept in the certificates of clients and dialled servers; if empty, all.
     pub allowed_hosts: Vec<String>,
 }
 
 impl TlsOptions {
-    /// Whether there is something to show.
+    /// Returns whether a certificate or key file is set.
     pub fn has_certificate(&self) -> bool {
         !self.cert_file.as_os_str().is_empty() || !self.key_file.as_os_str().is_empty()
     }
 }
 
-/// Whether an address is reached by TLS.
+/// Returns whether an address uses TLS.
 pub fn is_tls(address: &str) -> bool {
     address.starts_with(HTTPS)
 }
 
-/// `host:port` of an address, with or without a scheme.
+/// Returns the `host:port` part of an address, with or without a scheme.
 pub fn host_port(address: &str) -> &str {
     let bare = address.strip_prefix(HTTPS).or_else(|| address.strip_prefix("http://")).unwrap_or(address);
     bare.trim_end_matches('/')
 }
 
-/// The path of a Unix socket's address, which is `unix:PATH`, with `https://` before it for TLS.
+/// Returns the path of a Unix socket address: `unix:PATH`, or `https://unix:PATH` for TLS.
 pub fn unix_path(address: &str) -> Option<&str> {
-    // A host may be called `unix`.
+    // `unix:PORT` is a TCP address on a host named `unix`.
     host_port(address).strip_prefix("unix:").filter(|path| path.parse::<u16>().is_err())
 }
 
-/// The URL of an address.
+/// Converts an address to a URL.
 pub fn url(address: &str) -> String {
     match (unix_path(address), is_tls(address)) {
         (Some(path), true) => format!("unixs://{path}"),
@@ -138,7 +137,7 @@ pub fn url(address: &str) -> String {
     }
 }
 
-/// The address that a URL names: `host:port` or `unix:PATH`, or with `https://` before it.
+/// Converts a URL to an address: `host:port` or `unix:PATH`, prefixed with `https://` for TLS.
 pub fn address(url: &str) -> String {
     match url.split_once("://") {
         Some(("unix", path)) => format!("unix:{path}"),

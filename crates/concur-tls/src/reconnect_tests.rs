@@ -1,6 +1,6 @@
-//! Tests of a second connection between the same two sides, with in-memory handshakes and an injected clock.
+//! Tests of reconnection and session resumption, with in-memory handshakes and an injected clock.
 
-use crate::{Dialer, Rules, ServerTls, TlsOptions, Version};
+use crate::{Dialer, ServerTls, TlsOptions, TlsPolicy, Version};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair,
     RevokedCertParams, date_time_ymd,
@@ -22,7 +22,7 @@ const EXPIRY_SECS: u64 = 1_893_456_000;
 const CHAIN: [&str; 3] = ["root", "intermediate", "leaf"];
 
 #[test]
-fn a_listener_refuses_a_returning_client_after_any_certificate_expires() {
+fn listener_rejects_reconnect_after_any_certificate_expires() {
     for (version, expiring) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
         let fixture = Fixture::new("listener", version, expiring);
         let client = fixture.resuming_client();
@@ -33,7 +33,7 @@ fn a_listener_refuses_a_returning_client_after_any_certificate_expires() {
 }
 
 #[test]
-fn a_dialer_refuses_a_known_server_after_any_certificate_expires() {
+fn dialer_rejects_reconnect_after_any_certificate_expires() {
     for (version, expiring) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
         let fixture = Fixture::new("dialer", version, expiring);
         let (client, server) = (fixture.dialer.configuration().unwrap(), fixture.open_listener());
@@ -64,8 +64,8 @@ fn a_revocation_applies_while_other_files_are_broken() {
         fixture.write("key", "broken");
         fixture.write("root", "broken");
         fixture.write("crl", &crl(&[serial]));
-        let refusal = handshake(client, fixture.listener.configuration(), EXPIRY_SECS);
-        assert_eq!(refusal, Err(rustls::CertificateError::Revoked.into()), "{version:?} {serial}");
+        let result = handshake(client, fixture.listener.configuration(), EXPIRY_SECS);
+        assert_eq!(result, Err(rustls::CertificateError::Revoked.into()), "{version:?} {serial}");
     }
 }
 
@@ -91,7 +91,7 @@ fn a_removed_ca_is_distrusted_while_the_key_pair_is_broken() {
 struct Fixture {
     directory: PathBuf,
     options: TlsOptions,
-    rules: Rules,
+    rules: TlsPolicy,
     listener: ServerTls,
     dialer: Dialer,
 }
@@ -127,7 +127,7 @@ impl Fixture {
             crl_file: write("crl", crl(&[])),
             ..TlsOptions::default()
         };
-        let rules = Rules { version_min: version, version_max: version, ..Rules::default() };
+        let rules = TlsPolicy { version_min: version, version_max: version, ..TlsPolicy::default() };
         let listener = ServerTls::new(options.clone(), rules.clone()).unwrap();
         let dialer = Dialer::new(options.clone(), rules.clone(), false).unwrap();
         Self { directory, options, rules, listener, dialer }
@@ -165,7 +165,7 @@ impl TimeProvider for FixedClock {
     }
 }
 
-/// Runs a handshake, including the delivery of tickets. The error is that of the side that refused.
+/// Runs a handshake, including the delivery of tickets. Returns the error of the side that rejected it.
 fn handshake(mut client: ClientConfig, mut server: ServerConfig, now_secs: u64) -> Result<HandshakeKind, Error> {
     client.time_provider = Arc::new(FixedClock(now_secs));
     server.time_provider = Arc::new(FixedClock(now_secs));

@@ -1,4 +1,4 @@
-//! A connection, with TLS or without.
+//! A stream type for both plaintext and TLS connections.
 
 use std::io;
 use std::pin::Pin;
@@ -6,12 +6,12 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// A connection, with TLS or without.
+/// A plaintext or TLS connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// In the clear.
+    /// A plaintext connection.
     Plain(TcpStream),
-    /// Encrypted.
+    /// A TLS connection.
     Tls(Box<tokio_rustls::TlsStream<TcpStream>>),
 }
 

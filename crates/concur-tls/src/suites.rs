@@ -1,11 +1,12 @@
-//! The cipher suites that there are, and those that the rules leave.
+//! Selects the cipher suites that a policy allows.
 
-use crate::{Rules, TlsError, Version, crypto};
+use crate::{TlsError, TlsPolicy, Version, crypto};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{ProtocolVersion, SupportedCipherSuite, SupportedProtocolVersion};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The suites that Go's `crypto/tls` has and rustls lacks. Lists written for etcd often name them, so they are ignored, not refused.
+/// The suites that Go's `crypto/tls` has and rustls lacks. Lists written for etcd often name them, so they are ignored rather than
+/// rejected.
 const UNSUPPORTED: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -25,22 +26,22 @@ const UNSUPPORTED: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// The registered name of a suite.
+/// Returns the IANA name of a suite.
 fn name(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
 }
 
-/// Go leaves the hash out of two names.
+/// Whether `text` names the suite. Go omits the hash from the two ChaCha20 names.
 fn is_named(suite: &SupportedCipherSuite, text: &str) -> bool {
     let name = name(suite);
     name == text || (text.ends_with("CHACHA20_POLY1305") && name.strip_suffix("_SHA256") == Some(text))
 }
 
-fn is_13(suite: &SupportedCipherSuite) -> bool {
+fn is_tls13(suite: &SupportedCipherSuite) -> bool {
     suite.version().version == ProtocolVersion::TLSv1_3
 }
 
-impl Rules {
+impl TlsPolicy {
     /// Checks that every listed suite is known to Go, and that a supported suite remains for an allowed version.
     pub(crate) fn check_suites(&self) -> Result<(), TlsError> {
         let supported = ring::ALL_CIPHER_SUITES;
@@ -49,20 +50,22 @@ impl Rules {
             Err(TlsError::Unknown { what, known })
         };
         let is_known = |text: &str| UNSUPPORTED.contains(&text) || supported.iter().any(|suite| is_named(suite, text));
-        if let Some(wrong) = self.cipher_suites.iter().find(|text| !is_known(text)) {
-            return error(format!("no cipher suite is called `{wrong}`"), |_| true);
+        if let Some(unknown) = self.cipher_suites.iter().find(|text| !is_known(text)) {
+            return error(format!("unknown cipher suite `{unknown}`"), |_| true);
         }
-        if self.version_min == Version::V13 && !self.cipher_suites.is_empty() && !self.limits_13() {
-            return error("only TLS 1.3 is allowed, and the cipher suite list has no suite for it".into(), is_13);
+        if self.version_min == Version::V13 && !self.cipher_suites.is_empty() && !self.restricts_tls13() {
+            return error("only TLS 1.3 is allowed, and the cipher suite list has no suite for it".into(), is_tls13);
         }
-        if self.version_max == Version::V12 && self.suites().all(|suite| is_13(&suite)) {
-            return error("only TLS 1.2 is allowed, and the cipher suite list has no supported suite for it".into(), |suite| !is_13(suite));
+        if self.version_max == Version::V12 && self.suites().all(|suite| is_tls13(&suite)) {
+            return error("only TLS 1.2 is allowed, and the cipher suite list has no supported suite for it".into(), |suite| {
+                !is_tls13(suite)
+            });
         }
         Ok(())
     }
 
     /// Logs the listed suites that are ignored. A node's listeners and its dialer share one list, so a repeated warning is dropped.
-    pub(crate) fn warn_of_unsupported_suites(&self) {
+    pub(crate) fn warn_about_unsupported_suites(&self) {
         static LAST_WARNING: Mutex<String> = Mutex::new(String::new());
         let Some(warning) = self.unsupported_suites_warning() else { return };
         let mut last = LAST_WARNING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -74,7 +77,7 @@ impl Rules {
 
     fn unsupported_suites_warning(&self) -> Option<String> {
         let ignored: Vec<_> = self.cipher_suites.iter().map(String::as_str).filter(|text| UNSUPPORTED.contains(text)).collect();
-        let consequence = if self.suites().all(|suite| is_13(&suite)) {
+        let consequence = if self.suites().all(|suite| is_tls13(&suite)) {
             "No suite for TLS 1.2 remains, so only TLS 1.3 is available"
         } else {
             "A client that offers only these cannot connect"
@@ -82,17 +85,18 @@ impl Rules {
         (!ignored.is_empty()).then(|| format!("warning[C069]: ignoring unsupported cipher suites: {}. {consequence}", ignored.join(", ")))
     }
 
-    /// Whether suites of TLS 1.3 are listed.
-    fn limits_13(&self) -> bool {
-        let of_13 = ring::ALL_CIPHER_SUITES.iter().filter(|suite| is_13(suite));
-        of_13.into_iter().any(|suite| self.cipher_suites.iter().any(|text| is_named(suite, text)))
+    /// Whether any TLS 1.3 suite is listed.
+    fn restricts_tls13(&self) -> bool {
+        let tls13_suites = ring::ALL_CIPHER_SUITES.iter().filter(|suite| is_tls13(suite));
+        tls13_suites.into_iter().any(|suite| self.cipher_suites.iter().any(|text| is_named(suite, text)))
     }
 
     fn suites(&self) -> impl Iterator<Item = SupportedCipherSuite> {
         let listed = |suite: &SupportedCipherSuite| self.cipher_suites.iter().any(|text| is_named(suite, text));
-        let limits_13 = self.limits_13();
-        let taken = move |suite: &&SupportedCipherSuite| self.cipher_suites.is_empty() || listed(suite) || (is_13(suite) && !limits_13);
-        ring::ALL_CIPHER_SUITES.iter().filter(taken).copied()
+        let restricts_tls13 = self.restricts_tls13();
+        let is_enabled =
+            move |suite: &&SupportedCipherSuite| self.cipher_suites.is_empty() || listed(suite) || (is_tls13(suite) && !restricts_tls13);
+        ring::ALL_CIPHER_SUITES.iter().filter(is_enabled).copied()
     }
 
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
@@ -101,7 +105,10 @@ impl Rules {
 
     pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         let all = [(Version::V13, &rustls::version::TLS13), (Version::V12, &rustls::version::TLS12)];
-        all.into_iter().filter(|(version, _)| (self.version_min..=self.version_max).contains(version)).map(|(_, spoken)| spoken).collect()
+        all.into_iter()
+            .filter(|(version, _)| (self.version_min..=self.version_max).contains(version))
+            .map(|(_, protocol)| protocol)
+            .collect()
     }
 }
 
@@ -112,15 +119,15 @@ mod tests {
     const CBC: &str = "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA";
     const GCM: &str = "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384";
 
-    fn rules(names: &[&str]) -> Rules {
-        Rules { cipher_suites: names.iter().map(|name| (*name).to_owned()).collect(), ..Rules::default() }
+    fn rules(names: &[&str]) -> TlsPolicy {
+        TlsPolicy { cipher_suites: names.iter().map(|name| (*name).to_owned()).collect(), ..TlsPolicy::default() }
     }
 
     #[test]
     fn suites_that_only_go_has_are_ignored_with_a_warning() {
         let mixed = rules(&[&[GCM], &UNSUPPORTED[..]].concat());
         mixed.check().unwrap();
-        assert_eq!(mixed.suites().filter(|suite| !is_13(suite)).map(|suite| name(&suite)).collect::<Vec<_>>(), [GCM]);
+        assert_eq!(mixed.suites().filter(|suite| !is_tls13(suite)).map(|suite| name(&suite)).collect::<Vec<_>>(), [GCM]);
         let warning = mixed.unsupported_suites_warning().unwrap();
         assert!(UNSUPPORTED.iter().all(|name| warning.contains(name)) && !warning.contains(GCM), "{warning}");
         assert_eq!(rules(&[GCM]).unsupported_suites_warning(), None);
@@ -130,28 +137,28 @@ mod tests {
     fn a_list_must_leave_a_suite_for_an_allowed_version() {
         crate::Dialer::new(crate::TlsOptions::default(), rules(&[CBC]), true).unwrap();
         assert!(rules(&[CBC]).unsupported_suites_warning().unwrap().contains("only TLS 1.3"));
-        let only_12 = |names: &[&str]| Rules { version_max: Version::V12, ..rules(names) }.check();
+        let only_12 = |names: &[&str]| TlsPolicy { version_max: Version::V12, ..rules(names) }.check();
         only_12(&[CBC, GCM]).unwrap();
         only_12(&[CBC]).unwrap_err();
         only_12(&["TLS_AES_128_GCM_SHA256"]).unwrap_err();
-        Rules { version_min: Version::V13, ..rules(&[CBC]) }.check().unwrap_err();
+        TlsPolicy { version_min: Version::V13, ..rules(&[CBC]) }.check().unwrap_err();
     }
 
     #[test]
-    fn suites_are_those_that_are_named() {
-        assert_eq!(Rules::default().suites().count(), ring::ALL_CIPHER_SUITES.len());
+    fn only_listed_suites_are_enabled() {
+        assert_eq!(TlsPolicy::default().suites().count(), ring::ALL_CIPHER_SUITES.len());
         let one = rules(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
         assert!(one.check().is_ok());
-        assert_eq!(one.suites().filter(|suite| !is_13(suite)).count(), 1);
-        assert_eq!(one.suites().filter(is_13).count(), 3, "what TLS 1.3 has is not limited by names of TLS 1.2");
+        assert_eq!(one.suites().filter(|suite| !is_tls13(suite)).count(), 1);
+        assert_eq!(one.suites().filter(is_tls13).count(), 3, "listing TLS 1.2 suites does not restrict TLS 1.3");
         assert_eq!(rules(&["TLS_AES_128_GCM_SHA256"]).suites().count(), 1);
-        assert!(rules(&["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"]).check().is_ok(), "as Go calls it");
+        assert!(rules(&["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"]).check().is_ok(), "Go's name is accepted");
         let error = rules(&["TLS_RSA_WITH_RC4_128_MD5"]).check().unwrap_err().to_string();
         assert!(error.contains("C069") && error.contains("RC4") && error.contains("TLS_AES_128_GCM_SHA256"), "{error}");
-        let crossed = Rules { version_min: Version::V13, version_max: Version::V12, ..Rules::default() };
-        assert!(crossed.check().is_err());
-        let only_12 = Rules { version_min: Version::V13, ..one };
+        let inverted = TlsPolicy { version_min: Version::V13, version_max: Version::V12, ..TlsPolicy::default() };
+        assert!(inverted.check().is_err());
+        let only_12 = TlsPolicy { version_min: Version::V13, ..one };
         assert!(only_12.check().is_err());
-        assert_eq!(Rules { version_max: Version::V12, ..Rules::default() }.versions().len(), 1);
+        assert_eq!(TlsPolicy { version_max: Version::V12, ..TlsPolicy::default() }.versions().len(), 1);
     }
 }

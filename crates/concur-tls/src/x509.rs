@@ -86,9 +86,9 @@ impl Certificate {
                 _ => return Err("has a malformed extension".into()),
             };
             if !seen.insert(id.to_vec()) {
-                return Err(format!("has the extension {} twice", dotted(id)));
+                return Err(format!("has the extension {} twice", format_oid(id)));
             }
-            let handled = self.decode_extension(id, value).ok_or_else(|| format!("has a malformed extension {}", dotted(id)))?;
+            let handled = self.decode_extension(id, value).ok_or_else(|| format!("has a malformed extension {}", format_oid(id)))?;
             if critical && !handled {
                 self.unhandled_critical_extension.get_or_insert_with(|| id.to_vec());
             }
@@ -122,7 +122,7 @@ impl Certificate {
                 for field in sequence(value)? {
                     match field.tag() {
                         Tag::Boolean => self.is_ca = field.value() != [0],
-                        Tag::Integer => self.path_length_max = Some(count(&field)?),
+                        Tag::Integer => self.path_length_max = Some(parse_unsigned(&field)?),
                         _ => return None,
                     }
                 }
@@ -155,8 +155,8 @@ impl Certificate {
             36 => {
                 for field in sequence(value)? {
                     match context_tag(&field)? {
-                        0 => self.require_explicit_policy = Some(count(&field)?),
-                        1 => self.inhibit_policy_mapping = Some(count(&field)?),
+                        0 => self.require_explicit_policy = Some(parse_unsigned(&field)?),
+                        1 => self.inhibit_policy_mapping = Some(parse_unsigned(&field)?),
                         _ => return None,
                     }
                 }
@@ -164,7 +164,7 @@ impl Certificate {
             // extKeyUsage
             37 => self.extended_key_usages = sequence(value)?.iter().map(|usage| usage.value().to_vec()).collect(),
             // inhibitAnyPolicy
-            54 => self.inhibit_any_policy = Some(count(&Any::from_der(value).ok()?)?),
+            54 => self.inhibit_any_policy = Some(parse_unsigned(&Any::from_der(value).ok()?)?),
             _ => return Some(false),
         }
         Some(true)
@@ -181,7 +181,7 @@ pub(crate) fn arcs(oid: &[u8]) -> Vec<usize> {
 }
 
 /// An object identifier in dotted notation.
-pub(crate) fn dotted(oid: &[u8]) -> String {
+pub(crate) fn format_oid(oid: &[u8]) -> String {
     arcs(oid).iter().map(ToString::to_string).collect::<Vec<_>>().join(".")
 }
 
@@ -208,13 +208,13 @@ fn is_supported_name(name: &Any) -> bool {
     matches!(context_tag(name), Some(EMAIL | DNS | URI | IP_ADDRESS))
 }
 
-/// A non-negative integer.
-fn count(value: &Any) -> Option<usize> {
+/// Decodes a non-negative integer.
+fn parse_unsigned(value: &Any) -> Option<usize> {
     value.value().first().filter(|byte| **byte & 0x80 == 0)?;
     value.value().iter().try_fold(0_usize, |number, byte| Some(number.checked_mul(256)? | usize::from(*byte)))
 }
 
-/// A `UTCTime` or `GeneralizedTime`. Like Go, it allows an offset from UTC, and a `UTCTime` without seconds.
+/// Decodes a `UTCTime` or `GeneralizedTime`. Like Go, it allows an offset from UTC, and a `UTCTime` without seconds.
 fn unix_secs(value: &Any) -> Option<u64> {
     let text = std::str::from_utf8(value.value()).ok()?;
     let (digits, zone) = text.split_at(text.find(['Z', '+', '-'])?);

@@ -1,15 +1,15 @@
-//! Writes a report with all pictures from made-up numbers: `cargo run -p concur-viz --example report -- report.html`.
+//! Writes a report with every picture, from synthetic data: `cargo run -p concur-viz --example report -- report.html`.
 //!
-//! The round trips are roughly those between the regions; everything else follows from simple formulas and a seeded generator.
+//! The round-trip times roughly match the real regions. Everything else comes from simple formulas and a seeded generator.
 
 use concur_viz::{
-    Axis, Candidate, Crossing, Crossovers, Fault, Front, Knee, Lanes, Levels, Line, Loss, Losses, Message, Outcome, Page, RegionReads, Row,
-    Section, Span, Tail, Unit, ValidationCurve, WhoPays,
+    Axis, Candidate, Crossing, Crossovers, FaultTimeline, Line, LoadCurve, Loss, LossMatrix, Message, Outcome, Page, ParetoFront,
+    ReadLevels, RegionLatencies, RegionReads, Row, Section, SequenceDiagram, Span, TailLatency, Unit, ValidationCurve,
 };
 
 const REGIONS: [&str; 5] = ["virginia", "oregon", "ireland", "tokyo", "são paulo"];
-/// One way, in ms.
-const WAY: [[f64; 5]; 5] = [
+/// One-way delays between the regions.
+const ONE_WAY_MS: [[f64; 5]; 5] = [
     [0.0, 36.0, 35.0, 76.0, 57.0],
     [36.0, 0.0, 64.0, 50.0, 90.0],
     [35.0, 64.0, 0.0, 102.0, 92.0],
@@ -27,23 +27,23 @@ fn main() -> std::io::Result<()> {
 fn page() -> Page {
     Page {
         title: "shop.toml: a shop with clients in five regions".into(),
-        verdict: "Run EPaxos on 5 replicas: half of writes within 104 ms, 99 of 100 within 184 ms.".into(),
+        verdict: "Run EPaxos on 5 replicas: writes take 104 ms (median) and 184 ms (p99).".into(),
         summary: vec![
-            "Any 2 replicas may be lost. Next best is Multi-Paxos led from virginia, with 148 and 230 ms.".into(),
-            "The numbers on this page are made up.".into(),
+            "It survives the loss of any 2 replicas. Next best is Multi-Paxos led from virginia, with 148 and 230 ms.".into(),
+            "The numbers on this page are synthetic.".into(),
         ],
         run: vec!["concur serve --config lab/system.toml".into()],
         sections: vec![
-            front().into(),
-            flip().into(),
-            who_pays().into(),
-            tail().into(),
-            fault().into(),
-            knee().into(),
-            Section { note: "One write, alone in the system.".into(), ..lanes().into() },
-            knob().into(),
-            losses().into(),
-            levels().into(),
+            pareto_front().into(),
+            crossovers().into(),
+            region_latencies().into(),
+            tail_latency().into(),
+            fault_timeline().into(),
+            load_curve().into(),
+            Section { note: "One write on an otherwise idle system.".into(), ..sequence_diagram().into() },
+            validation_curve().into(),
+            loss_matrix().into(),
+            read_levels().into(),
         ],
         made: [
             ("scenario", "shop.toml"),
@@ -56,10 +56,10 @@ fn page() -> Page {
     }
 }
 
-fn front() -> Front {
+fn pareto_front() -> ParetoFront {
     let candidate =
         |name: &str, detail: &str, now_ms, after_ms, cost| Candidate { name: name.into(), detail: detail.into(), now_ms, after_ms, cost };
-    Front {
+    ParetoFront {
         fear: "virginia is lost".into(),
         cost: Axis::new("replicas", Unit::Of("replicas".into())),
         candidates: vec![
@@ -72,15 +72,15 @@ fn front() -> Front {
     }
 }
 
-fn flip() -> Crossovers {
+fn crossovers() -> Crossovers {
     let shares = [0.0, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.7, 1.0];
     let line = |name: &str, ms: fn(f64) -> f64| Line {
         band: shares.map(|share| (ms(share) * 0.97, ms(share) * 1.04)).into(),
         ..Line::new(name, shares.map(|share| (share, ms(share))))
     };
     Crossovers {
-        axis: Axis::new("share of writes on one key", Unit::Share),
-        measure: Axis::new("latency that 99 of 100 operations keep", Unit::Milliseconds),
+        axis: Axis::new("conflict rate", Unit::Share),
+        measure: Axis::new("p99 latency", Unit::Milliseconds),
         lines: vec![
             line("epaxos", |share| 184.0 + 330.0 * share.sqrt()),
             line("multipaxos", |_| 230.0),
@@ -91,62 +91,62 @@ fn flip() -> Crossovers {
     }
 }
 
-/// A client's write through a leader that needs two more.
-fn led(leader: usize, client: usize) -> f64 {
-    let mut ways = WAY[leader];
-    ways.sort_by(f64::total_cmp);
-    2.0 * (WAY[client][leader] + ways[2])
+/// The latency of a write through a leader that waits for its two nearest peers.
+fn leader_write_ms(leader: usize, client: usize) -> f64 {
+    let mut delays = ONE_WAY_MS[leader];
+    delays.sort_by(f64::total_cmp);
+    2.0 * (ONE_WAY_MS[client][leader] + delays[2])
 }
 
-/// A write that the client's own replica decides with so many others.
-fn own(client: usize, others: usize) -> f64 {
-    let mut ways = WAY[client];
-    ways.sort_by(f64::total_cmp);
-    2.0 * ways[others]
+/// The latency of a write that the client's local replica commits with its `others` nearest peers.
+fn leaderless_write_ms(client: usize, others: usize) -> f64 {
+    let mut delays = ONE_WAY_MS[client];
+    delays.sort_by(f64::total_cmp);
+    2.0 * delays[others]
 }
 
-fn who_pays() -> WhoPays {
-    WhoPays {
+fn region_latencies() -> RegionLatencies {
+    RegionLatencies {
         regions: REGIONS.map(String::from).into(),
         rows: vec![
-            Row::new("epaxos", (0..5).map(|client| own(client, 2))),
-            Row::new("multipaxos", (0..5).map(|client| led(0, client))),
-            Row::new("mencius", (0..5).map(|client| own(client, 4))),
-            Row::new("fastpaxos", (0..5).map(|client| own(client, 3))),
-            Row::new("paxos", (0..5).map(|client| 2.0 * own(client, 2))),
+            Row::new("epaxos", (0..5).map(|client| leaderless_write_ms(client, 2))),
+            Row::new("multipaxos", (0..5).map(|client| leader_write_ms(0, client))),
+            Row::new("mencius", (0..5).map(|client| leaderless_write_ms(client, 4))),
+            Row::new("fastpaxos", (0..5).map(|client| leaderless_write_ms(client, 3))),
+            Row::new("paxos", (0..5).map(|client| 2.0 * leaderless_write_ms(client, 2))),
         ],
     }
 }
 
-/// Numbers from 0 to 1 that are the same on every run.
-struct Dice(u64);
+/// A linear congruential generator of reproducible numbers from 0 to 1.
+struct Lcg(u64);
 
-impl Dice {
-    fn roll(&mut self) -> f64 {
+impl Lcg {
+    fn next_f64(&mut self) -> f64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
-fn tail() -> Tail {
-    let mut dice = Dice(7);
-    let mut row = |name: &str, ms: fn(usize) -> f64, slow: f64, much: f64| {
+fn tail_latency() -> TailLatency {
+    let mut rng = Lcg(7);
+    let mut row = |name: &str, ms: fn(usize) -> f64, slow_fraction: f64, extra_ms_max: f64| {
         let writes = (0..5000).map(|index| {
-            let late = if dice.roll() < slow { much * dice.roll() } else { 0.0 };
-            ms(index % 5) * (1.0 + 0.06 * dice.roll()) + late
+            let extra_ms = if rng.next_f64() < slow_fraction { extra_ms_max * rng.next_f64() } else { 0.0 };
+            ms(index % 5) * (1.0 + 0.06 * rng.next_f64()) + extra_ms
         });
         Row::new(name, writes.collect::<Vec<_>>())
     };
     let rows = vec![
-        row("epaxos", |client| own(client, 2), 0.03, 240.0),
-        row("multipaxos", |client| led(0, client), 0.005, 60.0),
-        row("fastpaxos", |client| own(client, 3), 0.02, 900.0),
+        row("epaxos", |client| leaderless_write_ms(client, 2), 0.03, 240.0),
+        row("multipaxos", |client| leader_write_ms(0, client), 0.005, 60.0),
+        row("fastpaxos", |client| leaderless_write_ms(client, 3), 0.02, 900.0),
     ];
-    Tail { rows, goal_ms: Some(400.0) }
+    TailLatency { rows, goal_ms: Some(400.0) }
 }
 
-fn fault() -> Fault {
-    let mut dice = Dice(11);
+fn fault_timeline() -> FaultTimeline {
+    let mut rng = Lcg(11);
     let mut line = |name: &str, before: f64, pause: f64, after: f64| {
         let rate = |at: f64| match at {
             _ if at < 10.0 => before,
@@ -155,47 +155,51 @@ fn fault() -> Fault {
         };
         Line::new(
             name,
-            (0..150).map(|index| 0.1 + f64::from(index) / 5.0).map(|at| (at, rate(at) * (0.94 + 0.12 * dice.roll()))).collect::<Vec<_>>(),
+            (0..150)
+                .map(|index| 0.1 + f64::from(index) / 5.0)
+                .map(|at| (at, rate(at) * (0.94 + 0.12 * rng.next_f64())))
+                .collect::<Vec<_>>(),
         )
     };
-    Fault {
+    FaultTimeline {
         lines: vec![line("epaxos", 1900.0, 0.0, 1450.0), line("multipaxos", 1350.0, 1.6, 1100.0), line("mencius", 1000.0, 3.2, 800.0)],
         spans: vec![Span { name: "virginia is lost".into(), from_s: 10.0, to_s: 22.0 }],
     }
 }
 
-fn knee() -> Knee {
-    let line = |name: &str, most: f64, least: f64| {
-        let loads = [0.05, 0.15, 0.3, 0.5, 0.65, 0.78, 0.88, 0.95].map(|busy: f64| (busy, least * (1.0 + 0.35 * busy / (1.0 - busy))));
+fn load_curve() -> LoadCurve {
+    let line = |name: &str, capacity: f64, idle_ms: f64| {
+        let loads = [0.05, 0.15, 0.3, 0.5, 0.65, 0.78, 0.88, 0.95]
+            .map(|utilisation: f64| (utilisation, idle_ms * (1.0 + 0.35 * utilisation / (1.0 - utilisation))));
         Line {
-            band: loads.map(|(busy, ms)| (ms, ms * (1.6 + 2.0 * busy))).into(),
-            ..Line::new(name, loads.map(|(busy, ms)| (busy * most, ms)))
+            band: loads.map(|(utilisation, ms)| (ms, ms * (1.6 + 2.0 * utilisation))).into(),
+            ..Line::new(name, loads.map(|(utilisation, ms)| (utilisation * capacity, ms)))
         }
     };
-    Knee { lines: vec![line("epaxos", 31_000.0, 104.0), line("multipaxos", 23_000.0, 148.0), line("mencius", 38_000.0, 204.0)] }
+    LoadCurve { lines: vec![line("epaxos", 31_000.0, 104.0), line("multipaxos", 23_000.0, 148.0), line("mencius", 38_000.0, 204.0)] }
 }
 
-fn lanes() -> Lanes {
+fn sequence_diagram() -> SequenceDiagram {
     let mut messages = Vec::new();
     let mut send = |kind: &str, text: &str, from: usize, to: usize, sent_ms: f64| {
-        let received_ms = sent_ms + WAY[from][to];
+        let received_ms = sent_ms + ONE_WAY_MS[from][to];
         messages.push(Message { kind: kind.into(), text: text.into(), from, to, sent_ms, received_ms });
         received_ms
     };
     let mut replies = Vec::new();
     for to in [0, 1, 2, 4] {
-        let arrived = send("PreAccept", "instance 3.17, ballot 0, depends on nothing", 3, to, 0.0);
-        replies.push(send("PreAccepted", "instance 3.17, nothing to add", to, 3, arrived + 0.2));
+        let arrived = send("PreAccept", "instance 3.17, ballot 0, no dependencies", 3, to, 0.0);
+        replies.push(send("PreAcceptOk", "instance 3.17, no new dependencies", to, 3, arrived + 0.2));
     }
     replies.sort_by(f64::total_cmp);
     for to in [0, 1, 2, 4] {
         send("Commit", "instance 3.17", 3, to, replies[1] + 0.1);
     }
     let replicas = REGIONS.map(String::from).into();
-    Lanes { strategy: "epaxos".into(), replicas, client_at: 3, begins_ms: 0.0, answered_ms: Some(replies[1] + 0.1), messages }
+    SequenceDiagram { strategy: "epaxos".into(), replicas, client_at: 3, begins_ms: 0.0, answered_ms: Some(replies[1] + 0.1), messages }
 }
 
-fn knob() -> ValidationCurve {
+fn validation_curve() -> ValidationCurve {
     let curve = |name: &str, values: [f64; 6]| Line {
         band: values.map(|ms| (ms * 0.95, ms * 1.06)).into(),
         ..Line::new(name, [1.0, 2.0, 4.0, 8.0, 16.0, 32.0].into_iter().zip(values))
@@ -211,27 +215,27 @@ fn knob() -> ValidationCurve {
     }
 }
 
-fn losses() -> Losses {
-    let on = Outcome { reads: true, writes: true, pause_ms: 0.0 };
-    let waits = |pause_ms| Outcome { pause_ms, ..on };
-    let off = Outcome::default();
+fn loss_matrix() -> LossMatrix {
+    let available = Outcome { reads: true, writes: true, pause_ms: 0.0 };
+    let paused = |pause_ms| Outcome { pause_ms, ..available };
+    let unavailable = Outcome::default();
     let loss = |name: &str, outcomes: [Outcome; 4]| Loss { name: name.into(), outcomes: outcomes.into() };
-    Losses {
+    LossMatrix {
         strategies: ["epaxos", "multipaxos", "mencius", "raft in 2 regions"].map(String::from).into(),
         losses: vec![
-            loss("virginia", [on, waits(1600.0), waits(3200.0), off]),
-            loss("oregon", [on, on, waits(3200.0), waits(900.0)]),
-            loss("ireland", [on, on, waits(3200.0), on]),
-            loss("virginia and oregon", [on, waits(1700.0), waits(3300.0), off]),
-            loss("all of eastern North America, with ireland", [off; 4]),
+            loss("virginia", [available, paused(1600.0), paused(3200.0), unavailable]),
+            loss("oregon", [available, available, paused(3200.0), paused(900.0)]),
+            loss("ireland", [available, available, paused(3200.0), available]),
+            loss("virginia and oregon", [available, paused(1700.0), paused(3300.0), unavailable]),
+            loss("all of eastern North America, with ireland", [unavailable; 4]),
         ],
     }
 }
 
-fn levels() -> Levels {
+fn read_levels() -> ReadLevels {
     let region = |name: &str, strong_ms, stale_ms| RegionReads { name: name.into(), strong_ms, local_ms: 1.2, stale_ms };
-    Levels {
+    ReadLevels {
         regions: vec![region("virginia", 72.0, 76.0), region("tokyo", 152.0, 128.0)],
-        caption: "The nearest replica answers weaker reads by itself.".into(),
+        caption: "The nearest replica serves weaker reads locally.".into(),
     }
 }

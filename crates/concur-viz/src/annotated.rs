@@ -2,12 +2,12 @@
 
 use crate::{Palette, Picture};
 
-/// A picture whose answer ends with a note, also in a file of its own.
+/// A picture whose answer ends with a note. Unlike a section's note, it also appears in a standalone file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Annotated<P> {
     /// The picture.
     pub picture: P,
-    /// What a reader must know to understand it.
+    /// Context that the reader needs to interpret the picture.
     pub note: String,
 }
 

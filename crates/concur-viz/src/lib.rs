@@ -1,87 +1,88 @@
-//! Pictures of what consensus costs, and the report page they stand on.
+//! Charts of consensus performance, and the HTML report that contains them.
 //!
-//! A picture is plain data. Out come the question it answers, the answer as a sentence computed from the data, and a drawing:
+//! Each chart is a plain data structure that implements [`Picture`]. It provides a question, a one-sentence answer computed from the data,
+//! and a drawing:
 //!
 //! ```
-//! use concur_viz::{Picture, Row, WhoPays};
+//! use concur_viz::{Picture, RegionLatencies, Row};
 //!
-//! let picture = WhoPays {
+//! let picture = RegionLatencies {
 //!     regions: vec!["virginia".into(), "tokyo".into()],
 //!     rows: vec![Row::new("epaxos", [72.0, 152.0]), Row::new("multipaxos", [72.0, 225.0])],
 //! };
-//! assert_eq!(picture.question(), "Who pays?");
+//! assert_eq!(picture.question(), "What latency does each region see?");
 //! println!("{}", picture.answer());
-//! std::fs::write(std::env::temp_dir().join("pays.svg"), concur_viz::svg(&picture))?;
+//! std::fs::write(std::env::temp_dir().join("latencies.svg"), concur_viz::svg(&picture))?;
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! | picture | its question |
+//! | picture | shows |
 //! | --- | --- |
-//! | [`Map`] | where the clients, the replicas and their quorums are |
-//! | [`Inputs`], [`RoundTripTable`] | how the scenario was understood |
-//! | [`Front`] | which candidates are worth considering: mean latency when healthy and after a failure, and cost |
-//! | [`Crossovers`] | when another strategy becomes the better one |
-//! | [`WhoPays`] | how long the clients of each region wait |
-//! | [`Tail`] | how slow the slowest operations are |
-//! | [`Fault`] | what clients notice when something fails |
-//! | [`Knee`] | how much load is carried before clients wait for it |
-//! | [`Lanes`] | what one write waits for |
-//! | [`ValidationCurve`] | what a setting changes |
-//! | [`Losses`] | which losses stop reads or writes |
-//! | [`Levels`] | what weaker reads save in each region, and what they miss |
+//! | [`Map`] | the locations of clients, replicas and quorums |
+//! | [`Inputs`], [`RoundTripTable`] | the resolved scenario and round-trip times |
+//! | [`ParetoFront`] | candidates by mean latency when healthy, mean latency after a failure, and cost |
+//! | [`Crossovers`] | where another strategy becomes the best |
+//! | [`RegionLatencies`] | latency by client region |
+//! | [`TailLatency`] | the tail of the latency distribution |
+//! | [`FaultTimeline`] | throughput during a fault |
+//! | [`LoadCurve`] | latency against throughput |
+//! | [`SequenceDiagram`] | the messages and critical path of one write |
+//! | [`ValidationCurve`] | the effect of one setting |
+//! | [`LossMatrix`] | which losses stop reads or writes |
+//! | [`ReadLevels`] | the latency and staleness of weaker reads in each region |
 //!
-//! **The first of a list is the recommended one.** This holds for candidates, lines, rows and strategies: the sentences speak about the first and compare
-//! the others with it. A name is drawn in one colour and one dash on the whole [`Page`].
+//! **The first item of a list is the recommended one.** This holds for candidates, lines, rows and strategies: an answer describes the
+//! first and compares the others with it. A name has one colour and one dash pattern throughout a [`Page`].
 //!
-//! Any numbers and any text may come in. What is not finite, or missing, is left out or named; text stays text. The same data gives the same bytes.
-//! The pages and files need no script, no network and no font of their own.
+//! Any numbers and any text are accepted. Missing and non-finite values are omitted or labelled, and text is escaped. The output is
+//! deterministic and needs no scripts, network access or bundled fonts.
 //!
-//! What is not here: simulating, measuring and ranking, reading files, and pictures that move.
+//! Simulation, measurement, ranking, file input and animation are out of scope.
 
 mod annotated;
+mod canvas;
 mod chart;
 mod crossovers;
-mod draw;
-mod fault;
-mod front;
-mod grid;
+mod fault_timeline;
 mod inputs;
-mod knee;
-mod lanes;
-mod levels;
-mod losses;
+mod load_curve;
+mod loss_matrix;
 mod map;
 mod page;
 mod palette;
+mod pareto_front;
 mod picture;
+mod read_levels;
+mod region_latencies;
 mod scale;
-mod style;
-mod tail;
+mod sequence_diagram;
+mod stylesheet;
+mod table;
+mod tail_latency;
 mod text;
 mod unit;
 mod validation_curve;
-mod who_pays;
 
 #[cfg(test)]
 mod tests;
 
 pub use annotated::Annotated;
 pub use crossovers::{ConfirmedCrossovers, Crossing, Crossovers};
-pub use fault::{Fault, Span};
-pub use front::{Candidate, Front};
+pub use fault_timeline::{FaultTimeline, Span};
 pub use inputs::{Inputs, RoundTripTable};
-pub use knee::Knee;
-pub use lanes::{Lanes, Message};
-pub use levels::{Levels, RegionReads};
-pub use losses::{Loss, Losses, Outcome};
+pub use load_curve::LoadCurve;
+pub use loss_matrix::{Loss, LossMatrix, Outcome};
 pub use map::{Map, Site};
 pub use page::{Page, Section, html, svg};
 pub use palette::Palette;
+pub use pareto_front::{Candidate, ParetoFront};
 pub use picture::{Line, Picture, Row};
-pub use tail::Tail;
+pub use read_levels::{ReadLevels, RegionReads};
+pub use region_latencies::RegionLatencies;
+pub use sequence_diagram::{Message, SequenceDiagram};
+pub use tail_latency::TailLatency;
 pub use unit::{Axis, Unit};
 pub use validation_curve::ValidationCurve;
-pub use who_pays::WhoPays;
 
 #[doc(hidden)]
 pub use {crossovers::Crossovers as Flip, palette::Palette as Pens, validation_curve::ValidationCurve as Knob};

@@ -1,19 +1,19 @@
 //! A map of clients, replicas, the leader and each region's nearest quorum.
 
-use crate::draw::{Anchor, Area, Drawing, nothing};
-use crate::text::{self, Face, list, name, wrap};
+use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
+use crate::text::{self, TextStyle, inline_name, join_with_and, wrap};
 use crate::{Palette, Picture, Unit};
 
-/// Where are the clients, the replicas and their quorums?
+/// A map of the clients, the replicas and their quorums.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Map {
-    /// The strategy, which gives the replicas their colour.
+    /// The strategy, which determines the replicas' colour.
     pub strategy: String,
-    /// The regions. If one has no position, all are drawn on a ring instead of a map.
+    /// The regions. If any lacks a position, all are drawn on a ring instead of a map.
     pub sites: Vec<Site>,
 }
 
-/// A region on the map. Other sites are named by their index in [`Map::sites`].
+/// A region on the map. It refers to other sites by their index in [`Map::sites`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Site {
     /// Its name.
@@ -22,9 +22,9 @@ pub struct Site {
     pub position: Option<(f64, f64)>,
     /// Its share of the clients, 0 to 1.
     pub clients: f64,
-    /// How many replicas it has.
+    /// Its number of replicas.
     pub replicas: usize,
-    /// Whether the leader is among them.
+    /// Whether it hosts the leader.
     pub leads: bool,
     /// The site that commits its clients' writes: the leader's, or the nearest replica's.
     pub coordinator: Option<usize>,
@@ -34,7 +34,7 @@ pub struct Site {
 
 type Point = (f64, f64);
 
-/// The most sites that are drawn.
+/// The maximum number of sites drawn.
 const SITES_MAX: usize = 40;
 
 impl Picture for Map {
@@ -43,17 +43,18 @@ impl Picture for Map {
     }
 
     fn answer(&self) -> String {
-        let names = |keep: fn(&Site) -> bool| self.sites.iter().filter(|site| keep(site)).map(|site| name(&site.name)).collect::<Vec<_>>();
+        let names =
+            |keep: fn(&Site) -> bool| self.sites.iter().filter(|site| keep(site)).map(|site| inline_name(&site.name)).collect::<Vec<_>>();
         let (replicas, leaders) = (names(|site| site.replicas > 0), names(|site| site.leads));
         if replicas.is_empty() {
             return "No replicas were placed.".into();
         }
         let leader = leaders.first().map_or("without a leader".into(), |leader| format!("with the leader in {leader}"));
-        let mut answer = format!("The replicas are in {}, {leader}.", list(&replicas));
+        let mut answer = format!("The replicas are in {}, {leader}.", join_with_and(&replicas));
         let remote = names(|site| site.replicas == 0 && site.clients > 0.0);
         match remote.len() {
             0 => {}
-            1..=4 => answer += &format!(" Clients in {} connect to another region.", list(&remote)),
+            1..=4 => answer += &format!(" Clients in {} connect to another region.", join_with_and(&remote)),
             count => answer += &format!(" Clients in {count} regions connect to another one."),
         }
         answer
@@ -66,55 +67,59 @@ impl Picture for Map {
     fn draw(&self, width: u32, palette: &Palette) -> String {
         let sites = &self.sites[..self.sites.len().min(SITES_MAX)];
         if sites.is_empty() {
-            return nothing(width, self);
+            return draw_placeholder(width, self);
         }
-        let mut drawing = Drawing::new(width);
-        let height = (drawing.width * 0.46).max(220.0).round();
-        let on_earth = |(latitude, longitude): &Point| latitude.abs() <= 90.0 && longitude.abs() <= 180.0;
-        let positions: Option<Vec<Point>> = sites.iter().map(|site| site.position.filter(on_earth)).collect();
-        drawing.rect("chosen", Area(0.0, 0.0, drawing.width, height), "");
+        let mut canvas = Canvas::new(width);
+        let height = (canvas.width * 0.46).max(220.0).round();
+        let is_valid_position = |(latitude, longitude): &Point| latitude.abs() <= 90.0 && longitude.abs() <= 180.0;
+        let positions: Option<Vec<Point>> = sites.iter().map(|site| site.position.filter(is_valid_position)).collect();
+        canvas.rect("chosen", Rect(0.0, 0.0, canvas.width, height), "");
         let points: Vec<Point> = match positions {
             Some(positions) => {
-                let view = View::around(&positions, (drawing.width, height));
-                view.draw_land(&mut drawing);
-                positions.into_iter().map(|position| view.project_site(position)).collect()
+                let projection = Projection::fit(&positions, (canvas.width, height));
+                projection.draw_land(&mut canvas);
+                positions.into_iter().map(|position| projection.project_site(position)).collect()
             }
-            None => ring(sites.len(), (drawing.width, height)),
+            None => ring_layout(sites.len(), (canvas.width, height)),
         };
         let class = palette.class(&self.strategy);
-        draw_routes(&mut drawing, sites, &points, &class);
-        draw_sites(&mut drawing, sites, &points, &class);
-        let bottom = self.draw_key(&mut drawing, sites, height);
-        drawing.end(bottom, self)
+        draw_routes(&mut canvas, sites, &points, &class);
+        draw_sites(&mut canvas, sites, &points, &class);
+        let bottom = self.draw_legend(&mut canvas, sites, height);
+        canvas.finish(bottom, self)
     }
 }
 
 impl Map {
-    /// Writes the meaning of the symbols and the route of each region's writes under the map. Returns where the text ends.
-    fn draw_key(&self, drawing: &mut Drawing, sites: &[Site], top: f64) -> f64 {
-        const KEY: &str = "Dots are replicas, a ring marks the leader, and grey discs show the share of clients. Dotted lines lead from \
+    /// Draws the legend and each region's write route below the map. Returns the bottom edge of the text.
+    fn draw_legend(&self, canvas: &mut Canvas, sites: &[Site], top: f64) -> f64 {
+        const LEGEND: &str = "Dots are replicas, a ring marks the leader, and grey discs show the share of clients. Dotted lines lead from \
                            clients to the replica that commits their writes, solid lines from there to its nearest quorum.";
-        let name = |index: &usize| self.sites.get(*index).map(|site| name(&site.name));
+        let name = |index: &usize| self.sites.get(*index).map(|site| inline_name(&site.name));
         let route = |site: &Site| {
             let quorum: Vec<String> = site.quorum.iter().filter_map(name).collect();
-            let (own, share, coordinator) = (text::name(&site.name), Unit::Share.text(site.clients), name(&site.coordinator?)?);
-            Some((Face::Plain, format!("{own} ({share}): committed in {coordinator}, by a quorum in {}", list(&quorum))))
+            let (site_name, share, coordinator) =
+                (text::inline_name(&site.name), Unit::Share.text(site.clients), name(&site.coordinator?)?);
+            Some((
+                TextStyle::Plain,
+                format!("{site_name} ({share}): committed in {coordinator}, by a quorum in {}", join_with_and(&quorum)),
+            ))
         };
         let mut y = top;
-        for (face, text) in
-            std::iter::once((Face::Soft, KEY.to_owned())).chain(sites.iter().filter(|site| site.clients > 0.0).filter_map(route))
+        for (style, text) in
+            std::iter::once((TextStyle::Muted, LEGEND.to_owned())).chain(sites.iter().filter(|site| site.clients > 0.0).filter_map(route))
         {
             y += 5.0;
-            for line in wrap(&text, face, drawing.width, 8) {
+            for line in wrap(&text, style, canvas.width, 8) {
                 y += 17.0;
-                drawing.text(0.0, y, Anchor::Start, face, &line);
+                canvas.text(0.0, y, Anchor::Start, style, &line);
             }
         }
         y + 8.0
     }
 }
 
-fn draw_routes(drawing: &mut Drawing, sites: &[Site], points: &[Point], class: &str) {
+fn draw_routes(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &str) {
     let mut drawn = Vec::new();
     let routes = || sites.iter().enumerate().filter_map(|(index, site)| Some((index, site.coordinator?, &site.quorum)));
     let quorums =
@@ -123,58 +128,59 @@ fn draw_routes(drawing: &mut Drawing, sites: &[Site], points: &[Point], class: &
         let pair = (from.min(to), from.max(to));
         if from != to && pair.1 < points.len() && !drawn.contains(&pair) {
             drawn.push(pair);
-            drawing.line(&class, points[from], points[to]);
+            canvas.line(&class, points[from], points[to]);
         }
     }
 }
 
-fn draw_sites(drawing: &mut Drawing, sites: &[Site], points: &[Point], class: &str) {
+fn draw_sites(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &str) {
     for (site, &(x, y)) in sites.iter().zip(points) {
         if site.clients > 0.0 {
-            let says = format!("{}: {} of the clients", site.name, Unit::Share.text(site.clients));
-            drawing.circle("clients ink", (x, y), 4.0 + 16.0 * site.clients.min(1.0).sqrt(), &says);
+            let tooltip = format!("{}: {} of the clients", site.name, Unit::Share.text(site.clients));
+            canvas.circle("clients ink", (x, y), 4.0 + 16.0 * site.clients.min(1.0).sqrt(), &tooltip);
         }
-        drawing.reserve(Area(x - 6.0, y - 6.0, x + 6.0, y + 6.0));
+        canvas.reserve(Rect(x - 6.0, y - 6.0, x + 6.0, y + 6.0));
     }
     for (site, &point) in sites.iter().zip(points).filter(|(site, _)| site.replicas > 0) {
         if site.leads {
-            drawing.circle(&format!("ring {class}"), point, 8.5, "");
+            canvas.circle(&format!("ring {class}"), point, 8.5, "");
         }
-        let says = format!("{}: {}", site.name, Unit::Of("replicas".into()).text(site.replicas as f64));
-        drawing.circle(&format!("dot {class}"), point, 5.5, &says);
+        let tooltip = format!("{}: {}", site.name, Unit::Of("replicas".into()).text(site.replicas as f64));
+        canvas.circle(&format!("dot {class}"), point, 5.5, &tooltip);
     }
-    // Replicas get their labels first. A label without room is left out; the key names every region.
+    // Label replicas first. A label that does not fit is omitted; the legend names every region.
     let mut order: Vec<usize> = (0..sites.len()).collect();
     order.sort_by_key(|&index| sites[index].replicas == 0);
     for index in order {
         let (site, (x, y)) = (&sites[index], points[index]);
-        let face = if site.replicas > 0 { Face::Bold } else { Face::Plain };
-        let label = text::fit(&site.name, face, 130.0) + &if site.replicas > 1 { format!(" ×{}", site.replicas) } else { String::new() };
-        let places = [(0.0, -13.0, Anchor::Middle), (0.0, 22.0, Anchor::Middle), (12.0, 4.0, Anchor::Start), (-12.0, 4.0, Anchor::End)];
+        let style = if site.replicas > 0 { TextStyle::Bold } else { TextStyle::Plain };
+        let label = text::truncate_to_width(&site.name, style, 130.0)
+            + &if site.replicas > 1 { format!(" ×{}", site.replicas) } else { String::new() };
+        let offsets = [(0.0, -13.0, Anchor::Middle), (0.0, 22.0, Anchor::Middle), (12.0, 4.0, Anchor::Start), (-12.0, 4.0, Anchor::End)];
         let corners = [(4.0, -13.0, Anchor::Start), (-4.0, -13.0, Anchor::End), (4.0, 22.0, Anchor::Start), (-4.0, 22.0, Anchor::End)];
-        let _ = places.into_iter().chain(corners).any(|(dx, dy, anchor)| drawing.text_if_free(x + dx, y + dy, anchor, face, &label));
+        let _ = offsets.into_iter().chain(corners).any(|(dx, dy, anchor)| canvas.text_if_free(x + dx, y + dy, anchor, style, &label));
     }
 }
 
 /// Evenly spaced points on an ellipse.
-fn ring(count: usize, (width, height): Point) -> Vec<Point> {
+fn ring_layout(count: usize, (width, height): Point) -> Vec<Point> {
     let radius = if count == 1 { 0.0 } else { 0.33 };
     let angles = (0..count).map(|index| std::f64::consts::TAU * index as f64 / count as f64);
     angles.map(|angle| (width * (0.5 + radius * angle.sin()), height * (0.5 - radius * angle.cos()))).collect()
 }
 
-/// An equirectangular projection of the part of the earth that holds the sites.
-struct View {
+/// An equirectangular projection of the area that contains the sites.
+struct Projection {
     /// Latitude and longitude.
     centre: Point,
-    /// Pixels for each degree of latitude and of longitude.
+    /// Pixels per degree of latitude and of longitude.
     scale: Point,
     size: Point,
 }
 
-impl View {
-    fn around(positions: &[Point], size: Point) -> Self {
-        // The map is cut in the widest gap between the longitudes.
+impl Projection {
+    fn fit(positions: &[Point], size: Point) -> Self {
+        // Cut the map at the widest gap between the sites' longitudes.
         let mut longitudes: Vec<f64> = positions.iter().map(|position| position.1).collect();
         longitudes.sort_by(f64::total_cmp);
         let before = longitudes.last().map(|last| last - 360.0).into_iter().chain(longitudes.iter().copied());
@@ -182,9 +188,9 @@ impl View {
         let (gap, west) = gaps.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or((360.0, 0.0));
         let (south, north) = positions.iter().fold((90.0, -90.0), |(south, north), site| (site.0.min(south), site.0.max(north)));
         let centre = ((south + north) / 2.0, west + (360.0 - gap) / 2.0);
-        let squeeze = centre.0.to_radians().cos().max(0.6);
-        let scale = ((size.0 - 80.0) / ((360.0 - gap).max(30.0) * squeeze)).min((size.1 - 80.0) / (north - south).max(18.0));
-        Self { centre, scale: (scale, scale * squeeze), size }
+        let longitude_factor = centre.0.to_radians().cos().max(0.6);
+        let scale = ((size.0 - 80.0) / ((360.0 - gap).max(30.0) * longitude_factor)).min((size.1 - 80.0) / (north - south).max(18.0));
+        Self { centre, scale: (scale, scale * longitude_factor), size }
     }
 
     fn project(&self, (latitude, longitude): Point) -> Point {
@@ -195,18 +201,18 @@ impl View {
         self.project((latitude, longitude - 360.0 * ((longitude - self.centre.1) / 360.0).round()))
     }
 
-    fn draw_land(&self, drawing: &mut Drawing) {
+    fn draw_land(&self, canvas: &mut Canvas) {
         let degrees = |tenths: &str| tenths.parse::<f64>().ok().map(|tenths| tenths / 10.0);
         let position = |pair: &str| pair.split_once(',').and_then(|(longitude, latitude)| Some((degrees(latitude)?, degrees(longitude)?)));
         let clamp = |(x, y): Point| (x.clamp(0.0, self.size.0).round(), y.clamp(0.0, self.size.1).round());
         let is_inside = |&(x, y): &Point| 0.0 < x && x < self.size.0 && 0.0 < y && y < self.size.1;
         for outline in include_str!("../data/land.txt").lines().filter(|line| !line.starts_with('#')) {
-            for turn in [-360.0, 0.0, 360.0, 720.0] {
-                let project = |(latitude, longitude): Point| clamp(self.project((latitude, longitude + turn)));
+            for longitude_offset in [-360.0, 0.0, 360.0, 720.0] {
+                let project = |(latitude, longitude): Point| clamp(self.project((latitude, longitude + longitude_offset)));
                 let mut points: Vec<Point> = outline.split(' ').filter_map(position).map(project).collect();
                 points.dedup();
                 if points.len() > 3 && points.iter().any(is_inside) {
-                    drawing.path("land", &points, "");
+                    canvas.path("land", &points, "");
                 }
             }
         }
@@ -218,10 +224,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn view_holds_sites_on_both_sides_of_the_date_line() {
+    fn projection_fits_sites_across_the_date_line() {
         let (tokyo, oregon, sydney) = ((35.7, 139.7), (45.8, -119.7), (-33.9, 151.2));
-        let view = View::around(&[tokyo, oregon, sydney], (720.0, 330.0));
-        let [tokyo, oregon, sydney] = [tokyo, oregon, sydney].map(|position| view.project_site(position));
+        let projection = Projection::fit(&[tokyo, oregon, sydney], (720.0, 330.0));
+        let [tokyo, oregon, sydney] = [tokyo, oregon, sydney].map(|position| projection.project_site(position));
         assert!(tokyo.0 < sydney.0 && sydney.0 < oregon.0 && oregon.1 < tokyo.1 && tokyo.1 < sydney.1);
         assert!([tokyo, oregon, sydney].iter().all(|(x, y)| (39.0..681.0).contains(x) && (39.0..291.0).contains(y)));
     }

@@ -1,13 +1,13 @@
-//! One colour and one dash for each name.
+//! The assignment of a colour and a dash pattern to each name.
 
-/// Gives each name of a page one colour and one dash, so that it looks the same in all pictures. A protocol has the same ones on every page, unless two
-/// candidates of one protocol share the page.
+/// Assigns each name on a page one colour and one dash pattern, so that it looks the same in all pictures. A protocol has the same style on
+/// every page, unless two candidates of one protocol share the page.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Palette {
     names: Vec<(String, usize)>,
 }
 
-/// Colours for light and dark paper, and dashes. Each colour reads as text on its paper.
+/// The light-theme colour, dark-theme colour and dash pattern of each style. Each colour is legible as text on its background.
 pub(crate) const STYLES: [(&str, &str, &str); 8] = [
     ("#0a62a9", "#6db5f5", ""),
     ("#b34a00", "#ff9f62", "8 3"),
@@ -19,45 +19,47 @@ pub(crate) const STYLES: [(&str, &str, &str); 8] = [
     ("#4d5663", "#b9c1cc", "1 2"),
 ];
 
-/// Where the hash of a name begins. With this number, the protocols that are compared most often look least alike.
-const SEED: u32 = 191_652;
+/// The hash's initial value, chosen so that the most commonly compared protocols look most distinct.
+const HASH_SEED: u32 = 191_652;
 
-/// The pen of a name, by its first word: the same on every page.
-fn own(name: &str) -> Option<usize> {
-    let word = name.split(|letter: char| !letter.is_alphanumeric()).next().filter(|word| !word.is_empty())?;
-    let hash = word.bytes().fold(SEED, |hash, byte| (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193));
+/// Returns a name's preferred style, a hash of its first word, which is the same on every page.
+fn preferred_style(name: &str) -> Option<usize> {
+    let word = name.split(|character: char| !character.is_alphanumeric()).next().filter(|word| !word.is_empty())?;
+    let hash = word.bytes().fold(HASH_SEED, |hash, byte| (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193));
     Some((hash >> 16) as usize % STYLES.len())
 }
 
 impl Palette {
-    /// A palette for these names; one that comes twice has one.
+    /// Creates a palette for these names. Duplicates share one style.
     pub fn new(names: impl IntoIterator<Item = String>) -> Self {
         let mut palette = Self::default();
-        let mut open = Vec::new();
+        let mut unassigned = Vec::new();
         for name in names {
-            if palette.find(&name).is_some() || open.contains(&name) {
+            if palette.find(&name).is_some() || unassigned.contains(&name) {
                 continue;
             }
-            match own(&name) {
-                Some(pen) if palette.names.iter().all(|(_, taken)| *taken != pen) => palette.names.push((name, pen)),
-                _ => open.push(name),
+            match preferred_style(&name) {
+                Some(style_index) if palette.names.iter().all(|(_, taken)| *taken != style_index) => {
+                    palette.names.push((name, style_index))
+                }
+                _ => unassigned.push(name),
             }
         }
-        for name in open {
-            let free = (0..).find(|pen| palette.names.iter().all(|(_, taken)| taken != pen)).unwrap_or(0);
+        for name in unassigned {
+            let free = (0..).find(|style_index| palette.names.iter().all(|(_, taken)| taken != style_index)).unwrap_or(0);
             palette.names.push((name, free));
         }
         palette
     }
 
-    /// The classes of what is drawn for this name. `color` and `stroke-dasharray` follow from them.
+    /// Returns the CSS classes for a name, which set `color` and `stroke-dasharray`.
     pub fn class(&self, name: &str) -> String {
-        let pen = self.find(name).unwrap_or(STYLES.len() - 1);
-        // After all colours have been used, they come again with other dashes.
-        format!("p{} d{}", pen % STYLES.len(), (pen + pen / STYLES.len()) % STYLES.len())
+        let style_index = self.find(name).unwrap_or(STYLES.len() - 1);
+        // Once all colours are used, they repeat with different dash patterns.
+        format!("p{} d{}", style_index % STYLES.len(), (style_index + style_index / STYLES.len()) % STYLES.len())
     }
 
     fn find(&self, name: &str) -> Option<usize> {
-        self.names.iter().find(|(known, _)| known == name).map(|(_, pen)| *pen)
+        self.names.iter().find(|(known, _)| known == name).map(|(_, style_index)| *style_index)
     }
 }

@@ -1,4 +1,4 @@
-//! A fourth member joins a cluster that serves, an old one leaves, and the strategy is switched; clients go on all the while.
+//! Adds a fourth member to a running cluster, removes another and switches the strategy, all without stopping the cluster.
 //!
 //! cargo run --example change_members
 
@@ -7,16 +7,16 @@ use concur::{DecisionMaking, Member, PeerManagement, System, Transport, Volume};
 use std::net::TcpListener;
 use std::time::Duration;
 
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = std::env::temp_dir().join(format!("change-members-{}", std::process::id()));
-    // Members that come and go are reached over streams, each at an address of its own.
-    let bound: Vec<TcpListener> = (0..8).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    let free: Vec<String> = bound.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect::<std::io::Result<_>>()?;
-    drop(bound);
-    let members: Vec<Member> = (0..4).map(|i| Member::new(format!("n{}", i + 1), free[i].clone(), free[i + 4].clone())).collect();
+    // Membership changes need a stream network, in which each member has its own address.
+    let listeners: Vec<TcpListener> = (0..8).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
+    let addresses: Vec<String> = listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect::<std::io::Result<_>>()?;
+    drop(listeners);
+    let members: Vec<Member> = (0..4).map(|i| Member::new(format!("n{}", i + 1), addresses[i].clone(), addresses[i + 4].clone())).collect();
     let system = System {
         members: members[..3].to_vec(),
         network: concur::Network::Stream { protocol: Transport::Grpc, volume: Volume::Broadcast },
@@ -31,26 +31,26 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let group = cluster.members()[0].handle("default").ok_or("no group")?;
     store.put("before", "1").await?;
 
-    // It follows at first, and votes as soon as it has caught up.
+    // The new member starts as a learner and is promoted once it has caught up.
     let newcomer = Newcomer { name: "n4".into(), peer: members[3].peer.clone(), client: members[3].client.clone(), ..Newcomer::default() };
-    group.reconfigure(Change::Add { newcomer, votes: true }, TIME_MAX).await?;
+    group.reconfigure(Change::Add { newcomer, votes: true }, TIMEOUT).await?;
     let fourth = System { members, ..system.clone() }.join("n4").await?;
-    while !group.status().await?.configuration.named("n4").is_some_and(|member| member.role.votes()) {
+    while !group.status().await?.configuration.member_by_name("n4").is_some_and(|member| member.role.votes()) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     println!("n4 votes");
 
-    let third = group.status().await?.configuration.named("n3").ok_or("n3 is gone")?.id;
-    group.reconfigure(Change::Remove { id: third }, TIME_MAX).await?;
-    let configuration = group.reconfigure(Change::Switch { strategy: "mencius".into() }, TIME_MAX).await?;
+    let third = group.status().await?.configuration.member_by_name("n3").ok_or("n3 is gone")?.id;
+    group.reconfigure(Change::Remove { id: third }, TIMEOUT).await?;
+    let configuration = group.reconfigure(Change::Switch { strategy: "mencius".into() }, TIMEOUT).await?;
     let names: Vec<&str> = configuration.members.iter().map(|member| member.name.as_str()).collect();
     println!("epoch {}: {} with {}", configuration.epoch.0, names.join(" "), configuration.strategy);
     assert_eq!(names, ["n1", "n2", "n4"]);
 
     store.put("after", "2").await?;
-    let there = fourth.store("default").ok_or("no store")?;
-    assert_eq!(there.get("before").await?.as_deref(), Some(&b"1"[..]));
-    assert_eq!(there.get("after").await?.as_deref(), Some(&b"2"[..]));
+    let new_store = fourth.store("default").ok_or("no store")?;
+    assert_eq!(new_store.get("before").await?.as_deref(), Some(&b"1"[..]));
+    assert_eq!(new_store.get("after").await?.as_deref(), Some(&b"2"[..]));
     fourth.stop().await?;
     cluster.stop().await?;
     std::fs::remove_dir_all(directory)?;

@@ -1,34 +1,34 @@
-//! A state machine of one's own, replicated by three processes that speak TCP to one another: each adds its number to one sum.
+//! Replicates a custom state machine across three processes over TCP. Each process adds its number to a shared sum.
 //!
 //! cargo run --example own_state_machine
 //!
-//! Without arguments this starts three processes of itself. With a name it is the member of that name.
+//! Without arguments, the example spawns three copies of itself. With a name, it runs that member.
 
 use bytes::Bytes;
-use concur::{At, Corrupt, Footprint, Handle, Member, ReadLevel, Session, StateMachine, System};
+use concur::{ApplyContext, Corrupt, Footprint, Handle, Member, ReadLevel, Session, StateMachine, System};
 use std::io::Read;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-type Failed = Box<dyn std::error::Error>;
+type BoxError = Box<dyn std::error::Error>;
 
-/// The members, and what each adds.
+/// Each member's name and the number that it adds.
 const MEMBERS: [(&str, u64); 3] = [("n1", 1), ("n2", 10), ("n3", 100)];
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A sum of numbers. Commands are eight bytes each.
+/// A running sum. Each command is a little-endian `u64`.
 #[derive(Debug, Default)]
 struct Sum(u64);
 
 impl StateMachine for Sum {
-    /// What a command touches. One that touches everything is ordered with every other.
+    /// Returns the read/write set of a command. `Everything` orders the command against all others.
     fn footprint(&self, _command: &[u8]) -> Footprint {
         Footprint::Everything
     }
 
-    /// Must do the same at every member: no clock, no random numbers, no iteration in hash order.
-    fn apply(&mut self, command: &Bytes, _at: &At) -> Bytes {
+    /// Must be deterministic: no clocks, no random numbers, no iteration in hash order.
+    fn apply(&mut self, command: &Bytes, _at: &ApplyContext) -> Bytes {
         if let Ok(number) = <[u8; 8]>::try_from(&command[..]) {
             self.0 = self.0.wrapping_add(u64::from_le_bytes(number));
         }
@@ -39,7 +39,7 @@ impl StateMachine for Sum {
         Bytes::copy_from_slice(&self.0.to_le_bytes())
     }
 
-    /// The whole state, as it is kept on the disk and sent to members that need it.
+    /// Returns the whole state as key-value entries, for checkpoints and for snapshots sent to other members.
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
         Box::new(std::iter::once((Bytes::from_static(b"sum"), self.query(&[]))))
     }
@@ -47,86 +47,86 @@ impl StateMachine for Sum {
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
         self.0 = 0;
         for (_, value) in entries {
-            let bytes = value[..].try_into().map_err(|_| Corrupt::new("a sum has eight bytes"))?;
+            let bytes = value[..].try_into().map_err(|_| Corrupt::new("the sum must be 8 bytes long"))?;
             self.0 = u64::from_le_bytes(bytes);
         }
         Ok(())
     }
 
-    /// Equal for equal states: members compare it.
+    /// Must be equal for equal states: members compare digests to detect divergence.
     fn digest(&self) -> u64 {
         self.0
     }
 }
 
-fn main() -> Result<(), Failed> {
+fn main() -> Result<(), BoxError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [] => start_three(),
+        [] => spawn_members(),
         [name, directory, peers @ ..] => {
-            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run_one(name, directory, peers))
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run_member(name, directory, peers))
         }
         _ => Err("usage: own_state_machine [NAME DIRECTORY PEER PEER PEER]".into()),
     }
 }
 
-/// One member: adds its number, and waits until all have.
-async fn run_one(name: &str, directory: &str, peers: &[String]) -> Result<(), Failed> {
+/// Runs one member: adds its number, then waits until all members have added theirs.
+async fn run_member(name: &str, directory: &str, peers: &[String]) -> Result<(), BoxError> {
     let members = MEMBERS.iter().zip(peers).map(|((name, _), peer)| Member::new(*name, peer.clone(), String::new())).collect();
     let system = System { members, data_dir: directory.into(), ..System::default() };
     let member = system.node_with(name, |_namespace| Sum::default()).await?;
     member.ready().await?;
-    let handle = member.handle("default").ok_or("it does not vote")?;
+    let handle = member.handle("default").ok_or("this member is not a voter")?;
 
     let number = MEMBERS.iter().find(|(member, _)| *member == name).ok_or("no such member")?.1;
     add(&handle, number).await?;
-    let everybody = MEMBERS.iter().map(|(_, number)| number).sum::<u64>();
+    let expected = MEMBERS.iter().map(|(_, number)| number).sum::<u64>();
     loop {
-        let (sum, stamp) = handle.look(ReadLevel::Strong, Footprint::Everything, TIME_MAX, |sum: &Sum| sum.0).await?;
-        if sum == everybody {
+        let (sum, stamp) = handle.read_with(ReadLevel::Strong, Footprint::Everything, TIMEOUT, |sum: &Sum| sum.0).await?;
+        if sum == expected {
             println!("{name}: the sum is {sum} after {} decisions", stamp.position);
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // The others may need this member yet: it stays until its parent has heard of all.
+    // The other members may still need this one for a quorum, so it runs until the parent closes its standard input.
     tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await??;
     member.stop().await?;
     Ok(())
 }
 
-/// Adds a number once, however often it has to be sent.
-async fn add(handle: &Handle<Sum>, number: u64) -> Result<(), Failed> {
-    let mut session = Session::open(handle, TIME_MAX).await?;
-    let mut answer = session.execute(handle, Bytes::copy_from_slice(&number.to_le_bytes()), Duration::from_secs(5)).await;
-    while let Err(concur::Refused::Unknown | concur::Refused::Expired | concur::Refused::Busy) = answer {
-        answer = session.again(handle, Duration::from_secs(5)).await;
+/// Adds a number exactly once, retrying through a session.
+async fn add(handle: &Handle<Sum>, number: u64) -> Result<(), BoxError> {
+    let mut session = Session::open(handle, TIMEOUT).await?;
+    let mut reply = session.execute(handle, Bytes::copy_from_slice(&number.to_le_bytes()), Duration::from_secs(5)).await;
+    while let Err(concur::Refused::Unknown | concur::Refused::Expired | concur::Refused::Busy) = reply {
+        reply = session.retry(handle, Duration::from_secs(5)).await;
     }
-    answer?;
+    reply?;
     Ok(())
 }
 
-/// Starts the three processes, waits until each has said its sum, and ends them.
-fn start_three() -> Result<(), Failed> {
+/// Spawns the three processes, waits until each has printed the sum, and stops them.
+fn spawn_members() -> Result<(), BoxError> {
     let directory = std::env::temp_dir().join(format!("own-state-machine-{}", std::process::id()));
-    // Ports that are free: bound together, so that no two are the same.
-    let bound: Vec<TcpListener> = MEMBERS.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    let peers: Vec<String> = bound.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect::<std::io::Result<_>>()?;
-    drop(bound);
+    // Bind all listeners at once, so that the free ports are distinct.
+    let listeners: Vec<TcpListener> = MEMBERS.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
+    let peers: Vec<String> = listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect::<std::io::Result<_>>()?;
+    drop(listeners);
     let start = |(name, _): &(&str, u64)| {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(name).arg(&directory).args(&peers).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
     };
     let mut processes: Vec<Child> = MEMBERS.iter().map(start).collect::<Result<_, _>>()?;
     for process in &mut processes {
-        let mut said = std::io::BufReader::new(process.stdout.take().ok_or("no output")?);
+        let mut stdout = std::io::BufReader::new(process.stdout.take().ok_or("no output")?);
         let mut line = String::new();
-        std::io::BufRead::read_line(&mut said, &mut line)?;
+        std::io::BufRead::read_line(&mut stdout, &mut line)?;
         print!("{line}");
     }
-    // Its input ends: it may stop.
+    // Closing standard input lets a member stop.
     processes.iter_mut().for_each(|process| drop(process.stdin.take()));
-    let ended: Vec<bool> = processes.iter_mut().map(|process| Ok(process.wait()?.success())).collect::<std::io::Result<_>>()?;
+    let succeeded: Vec<bool> = processes.iter_mut().map(|process| Ok(process.wait()?.success())).collect::<std::io::Result<_>>()?;
     std::fs::remove_dir_all(&directory)?;
-    if ended.contains(&false) { Err("a member failed".into()) } else { Ok(()) }
+    if succeeded.contains(&false) { Err("a member failed".into()) } else { Ok(()) }
 }

@@ -1,48 +1,48 @@
-//! Errors that teach: a code, a place, what is wrong, why it matters, what to do.
+//! Diagnostics for a system description. A [`Finding`] has a code, a location, the problem, its consequence and a fix.
 
 use std::fmt;
 
-/// Whether a system with this finding can run.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
     /// The system cannot run.
     Error,
-    /// The system can run, but probably was not meant so.
+    /// The system can run, but the setting is probably unintended.
     Warning,
 }
 
-/// A place in a file.
+/// A location in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
-    /// The line, from 1.
+pub struct Location {
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The character in it, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
 }
 
-/// One thing that is wrong with a system.
+/// An error or warning about a system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Its code, for [`explain`](crate::explain()).
+    /// The diagnostic code; see [`explain`](crate::explain()).
     pub code: &'static str,
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// The field, as `members[2].weight`.
+    /// The path of the field, such as `members[2].weight`.
     pub field: String,
-    /// Where it stands, if it was read from a file.
-    pub place: Option<Place>,
-    /// What is wrong.
+    /// The location of the field, if the system was read from a file.
+    pub place: Option<Location>,
+    /// The problem.
     pub what: String,
-    /// Why it matters.
+    /// Why the problem matters.
     pub why: String,
-    /// What to do.
+    /// How to fix the problem.
     pub fix: String,
 }
 
-/// A system that cannot be run, with everything that is wrong with it, warnings too.
+/// The error for a system that cannot run. It holds all findings, including warnings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Invalid {
-    /// What was found, in the order of the file.
+pub struct ValidationError {
+    /// The findings, in file order.
     pub findings: Vec<Finding>,
 }
 
@@ -54,7 +54,7 @@ impl Finding {
         why: impl Into<String>,
         fix: impl Into<String>,
     ) -> Self {
-        debug_assert!(crate::explain(code).is_some(), "{code} is not explained");
+        debug_assert!(crate::explain(code).is_some(), "{code} has no explanation");
         let (field, why, fix) = (field.into(), why.into(), fix.into());
         Self { code, severity: Severity::Error, field, place: None, what, why, fix }
     }
@@ -69,7 +69,7 @@ impl Finding {
         Self { severity: Severity::Warning, ..Self::error(code, field, what, why, fix) }
     }
 
-    /// Whether the system cannot run with it.
+    /// Returns whether this finding prevents the system from running.
     pub fn is_error(&self) -> bool {
         self.severity == Severity::Error
     }
@@ -95,7 +95,7 @@ impl fmt::Display for Finding {
     }
 }
 
-impl fmt::Display for Invalid {
+impl fmt::Display for ValidationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, finding) in self.findings.iter().enumerate() {
             if i > 0 {
@@ -107,4 +107,4 @@ impl fmt::Display for Invalid {
     }
 }
 
-impl std::error::Error for Invalid {}
+impl std::error::Error for ValidationError {}

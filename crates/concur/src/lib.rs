@@ -1,8 +1,8 @@
-//! One value that describes a replicated system: validate it, run it, embed it.
+//! Describe a replicated system as one value, then validate it, run it or embed it.
 //!
-//! A [`System`] answers four questions: how messages are sent (`network`), who the members are (`peer_management`), how replicas vote
-//! (`decision_making`) and when a decision is final (`execution`). The rest (members, regions, namespaces, timeouts, limits) has
-//! defaults that work, so a literal says only what matters:
+//! A [`System`] makes four choices: how messages are sent (`network`), whether the membership can change (`peer_management`), which
+//! consensus protocol runs (`decision_making`) and when clients get a reply (`execution`). Everything else (members, regions, namespaces,
+//! timeouts, limits) has working defaults, so a literal sets only the fields that matter:
 //!
 //! ```
 //! use concur::{Leadership, Network, System};
@@ -10,50 +10,50 @@
 //! let system = System { quorum_size: 3, network: Network::InProcess, decision_making: Leadership::Raft.into(), ..System::default() };
 //! let report = system.validate()?;
 //! assert_eq!(report.prediction.failures_survived, 1);
-//! # Ok::<(), concur::Invalid>(())
+//! # Ok::<(), concur::ValidationError>(())
 //! ```
 //!
-//! [`System::from_toml`] reads the same value from a file. [`Document`] keeps the places in the file, so every error and
-//! warning names its line. Each has a code that [`explain()`] says more about.
+//! [`System::from_toml`] reads the same value from a file. [`Document`] keeps source locations, so every error and warning has a line
+//! number. Each also has a code, which [`explain()`] describes in detail.
 //!
 //! | to run | call |
 //! | --- | --- |
-//! | all members in this program | [`System::concur`] |
-//! | one of them | [`System::node`] |
+//! | all members in this process | [`System::concur`] |
+//! | one member | [`System::node`] |
 //! | your own [`StateMachine`] instead of the key-value store | [`System::concur_with`] |
 //!
-//! A [`Store`] puts, gets, deletes and watches; a [`Handle`] speaks to a state machine of your own. The package's `examples/` show each.
+//! A [`Store`] provides put, get, delete and watch; a [`Handle`] sends commands and queries to a custom state machine. The package's
+//! `examples/` directory shows both.
 //!
-//! A program that runs all members itself, joined by `Network::InProcess`, needs no feature `serve`: `default-features = false` leaves
-//! out HTTP, TLS and gRPC, and most of what there is to build.
+//! An application that runs all members over `Network::InProcess` does not need the `serve` feature. `default-features = false` omits HTTP,
+//! TLS and gRPC, which account for most of the build.
 //!
-//! What is not here: simulating a system, and searching for the best one. [`Scenario`] says what that is looked for; `concur-lab` does it.
+//! This crate does not simulate systems or search for the best one. [`Scenario`] describes the input of that search; `concur-lab` runs it.
 
 #[cfg(feature = "serve")]
 mod certificates;
-mod check;
 mod cluster;
-mod explain;
+mod explanations;
 mod finding;
-mod predict;
-mod read;
+mod launch;
+mod prediction;
 pub mod regions;
 mod round_trips;
-mod run;
 mod scenario;
 mod security;
-#[cfg(feature = "serve")]
-mod serve;
 mod spelling;
+#[cfg(feature = "serve")]
+mod standalone;
 mod store;
 mod system;
-mod write;
+mod toml_reader;
+mod toml_writer;
+mod validation;
 
-pub use check::{REQUEST_BYTES_MAX, Report};
-pub use cluster::{Cluster, Running};
-pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredImage};
-pub use concur_core::{At, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
-pub use concur_core::{Freshness, Level, OtherHistory, ReadToken};
+pub use cluster::{Cluster, RunningMember};
+pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
+pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
+pub use concur_core::{Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, find, registry};
 pub use concur_kv as kv;
@@ -61,47 +61,48 @@ pub use concur_kv::{Kv, KvError, Retention};
 pub use concur_network::Volume;
 pub use concur_server::ETCD_VERSION;
 pub use concur_server::handle::{
-    Answer, GroupStatus, Handle, Kept, Level as ReadLevel, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session, Stamp,
-    TokenRefused,
+    Answer, GroupStatus, Handle, Level as ReadLevel, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session, SnapshotSource,
+    Stamp, TokenRefused,
 };
 pub use concur_server::node::{NodeError, NodeOptions};
 #[cfg(feature = "serve")]
 pub use concur_server::{HttpRules, auth::AuthOptions, offline, serve::ServeLimits};
-pub use concur_tls::{Rules, TlsError, TlsOptions, Version};
-pub use explain::{Explanation, explain, explanations};
-pub use finding::{Finding, Invalid, Place, Severity};
-pub use predict::{Latency, Prediction};
-pub use read::Document;
+pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
+pub use explanations::{Explanation, explain, explanations};
+pub use finding::{Finding, Location, Severity, ValidationError};
+pub use launch::RunError;
+pub use prediction::{Latency, Prediction};
 pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
-pub use run::RunError;
 #[doc(hidden)]
 pub use scenario::FailureScenario as Fear;
 pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};
 pub use security::Security;
 #[cfg(feature = "serve")]
-pub use serve::Serving;
-pub use store::{Served, Store, StoreError, TokenError};
+pub use standalone::ServeOptions;
+pub use store::{ReadResponse, Store, StoreError, TokenError};
 pub use system::{
     Execution, Goals, Limits, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Region, System, Timeouts, Transport,
 };
+pub use toml_reader::Document;
+pub use validation::{REQUEST_BYTES_MAX, Report};
 
-/// Who takes part in a group, and how that is changed while clients run: [`Handle::reconfigure`].
+/// Group membership and online reconfiguration; see [`Handle::reconfigure`].
 pub mod membership {
     pub use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
 }
 
-/// Watches of a store: [`Store::watch`].
+/// Watches on a store; see [`Store::watch`].
 pub mod watch {
-    pub use crate::store::{Watch, WatchError, Watching};
+    pub use crate::store::{Watch, WatchError, WatchStream};
     pub use concur_server::watch::KeyChange;
 }
 
-/// The README's example, which is tested as it stands there.
+/// Runs the README's example as a doctest.
 #[doc = include_str!("../../../README.md")]
 #[cfg(doctest)]
 pub struct Readme;
 
-/// That of the manual's first page.
+/// Runs the examples of the getting-started guide as doctests.
 #[doc = include_str!("../../../docs/getting-started.md")]
 #[cfg(doctest)]
 pub struct GettingStarted;

@@ -1,4 +1,4 @@
-//! The catalog of cloud regions: one identity for each, under any usual spelling.
+//! The catalog of cloud regions. It maps each common spelling of a region to one ID.
 //!
 //! ```
 //! use concur::regions;
@@ -21,23 +21,23 @@ pub struct CloudRegion {
     pub id: &'static str,
     /// `aws`, `gcp` or `azure`.
     pub provider: &'static str,
-    /// Degrees north.
+    /// The latitude, in degrees north.
     pub latitude: f64,
-    /// Degrees east.
+    /// The longitude, in degrees east.
     pub longitude: f64,
-    /// The country, as its code in ISO 3166-1.
+    /// The ISO 3166-1 country code.
     pub country: &'static str,
-    /// Its other names, the most usual first.
+    /// Other names for the region, the most common first.
     pub aliases: Vec<&'static str>,
 }
 
-/// Every region of the catalog.
+/// Returns every region in the catalog.
 pub fn all() -> &'static [CloudRegion] {
     &CATALOG
 }
 
-/// Finds a region by its id, its city or its name in the provider's console. Letter case, accents and separators do not matter. A city
-/// with regions of several providers means that of AWS, then of Google Cloud, unless a prefix such as `azure:` chooses.
+/// Finds a region by its ID, its city or its name in the provider's console, ignoring case, accents and separators. If several providers
+/// have a region in a city, AWS is preferred, then Google Cloud, unless a prefix such as `azure:` selects the provider.
 pub fn find(name: &str) -> Option<&'static CloudRegion> {
     let name = normalize(name);
     let prefixed = |&(prefix, provider): &(&str, &'static str)| Some((name.strip_prefix(prefix)?, Some(provider)));
@@ -47,23 +47,23 @@ pub fn find(name: &str) -> Option<&'static CloudRegion> {
         // "eu-west-1 (Ireland)", "US East (N. Virginia)" and "(Europe) West Europe".
         let (before, rest) = name.split_once('(')?;
         let (inside, after) = rest.split_once(')')?;
-        let id = |name: &str| lookup(name).filter(|region| squash(region.id) == squash(name));
+        let id = |name: &str| lookup(name).filter(|region| strip_separators(region.id) == strip_separators(name));
         id(before).or_else(|| id(after)).or_else(|| lookup(inside))
     })
 }
 
-/// The name of the catalog that a misspelt one probably means.
+/// Returns the catalog name closest to a misspelt name, if one is close enough.
 pub fn suggest(name: &str) -> Option<&'static str> {
     crate::spelling::nearest(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
 }
 
-/// The name that all spellings of a region share: its id in the catalog, or else the name itself.
+/// Returns the canonical name of a region: its catalog ID, or `name` itself if it is not in the catalog.
 pub fn identity(name: &str) -> &str {
     find(name).map_or(name, |region| region.id)
 }
 
 impl CloudRegion {
-    /// Whether it lies in a jurisdiction: `EU`, `EEA`, or a country's code.
+    /// Returns whether the region is in a jurisdiction: `EU`, `EEA`, or a country code.
     pub fn is_in(&self, jurisdiction: &str) -> bool {
         match jurisdiction.to_ascii_uppercase().as_str() {
             "EU" => EU.contains(&self.country),
@@ -74,7 +74,7 @@ impl CloudRegion {
         }
     }
 
-    /// The great-circle distance to another region.
+    /// Returns the great-circle distance to another region.
     pub fn distance_km(&self, other: &Self) -> f64 {
         const EARTH_RADIUS_KM: f64 = 6371.0;
         let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
@@ -101,12 +101,12 @@ static CATALOG: LazyLock<Vec<CloudRegion>> = LazyLock::new(|| {
     include_str!("../regions/catalog.csv").lines().filter_map(region).collect()
 });
 
-/// The regions of each name without its separators, in the order of the catalog.
+/// Maps each name, without separators, to its regions in catalog order.
 static BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock::new(|| {
     let mut index: HashMap<String, Vec<_>> = HashMap::new();
     for region in all() {
         for name in std::iter::once(&region.id).chain(&region.aliases) {
-            index.entry(squash(name)).or_default().push(region);
+            index.entry(strip_separators(name)).or_default().push(region);
         }
     }
     index
@@ -114,14 +114,14 @@ static BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock:
 
 fn lookup(name: &str, provider: Option<&str>) -> Option<&'static CloudRegion> {
     let mut regions =
-        BY_NAME.get(&squash(name))?.iter().copied().filter(|region| provider.is_none_or(|provider| region.provider == provider));
-    // `us-east-1` of AWS and `us-east1` of Google Cloud differ in a separator alone.
+        BY_NAME.get(&strip_separators(name))?.iter().copied().filter(|region| provider.is_none_or(|provider| region.provider == provider));
+    // AWS's `us-east-1` and Google Cloud's `us-east1` differ only in a separator.
     regions.clone().find(|region| region.id == name).or_else(|| regions.next())
 }
 
-/// Lower case without accents, with one `-` between words.
+/// Lowercases `name`, removes accents and joins its words with `-`.
 fn normalize(name: &str) -> String {
-    let unaccented = |letter: char| match letter {
+    let unaccented = |character: char| match character {
         'à'..='å' => 'a',
         'ç' => 'c',
         'è'..='ë' => 'e',
@@ -129,15 +129,16 @@ fn normalize(name: &str) -> String {
         'ñ' => 'n',
         'ò'..='ö' => 'o',
         'ù'..='ü' => 'u',
-        letter => letter,
+        character => character,
     };
-    let is_combining_accent = |letter: &char| ('\u{300}'..='\u{36f}').contains(letter);
-    let letters: String = name.to_lowercase().chars().filter(|letter| !is_combining_accent(letter)).map(unaccented).collect();
-    let words = letters.split(|letter: char| letter.is_whitespace() || "-_.:/‐‑–".contains(letter)).filter(|word| !word.is_empty());
+    let is_combining_accent = |character: &char| ('\u{300}'..='\u{36f}').contains(character);
+    let characters: String = name.to_lowercase().chars().filter(|character| !is_combining_accent(character)).map(unaccented).collect();
+    let words =
+        characters.split(|character: char| character.is_whitespace() || "-_.:/‐‑–".contains(character)).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join("-")
 }
 
-fn squash(name: &str) -> String {
+fn strip_separators(name: &str) -> String {
     name.replace('-', "")
 }
 
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_of_the_catalog_is_a_region_that_its_id_finds() {
+    fn every_catalog_entry_is_found_by_id() {
         let lines = include_str!("../regions/catalog.csv").lines().filter(|line| !line.starts_with('#')).count();
         assert_eq!(all().len(), lines - 1);
         for region in all() {
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_spellings_share_one_identity() {
+    fn common_spellings_share_one_identity() {
         let spellings = [
             ("sa-east-1", &["São Paulo", "Sa\u{303}o Paulo", "sao_paulo", "SaoPaulo", "South America (São Paulo)"][..]),
             ("us-east-1", &["virginia", "US East (N. Virginia)", "aws:us-east-1", "us-east-1 (Virginia)"]),

@@ -1,6 +1,6 @@
-//! The round trip between two regions: given by the file, measured, or estimated from their distance.
+//! Round-trip times between regions: configured, measured, or estimated from distance.
 //!
-//! `validate`, `check --latency` and the lab all take their round trips from here.
+//! `validate`, `check --latency` and the lab all use this module.
 
 use crate::Link;
 use crate::regions::{self, CloudRegion, identity};
@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-/// The round trips of a system's links, completed by the [catalog](crate::regions).
+/// The round trips of a system's links, with the [catalog](crate::regions) as a fallback.
 ///
 /// ```
 /// use concur::{RoundTripSource, RoundTrips};
@@ -27,13 +27,13 @@ pub struct RoundTrips<'s> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RoundTrip {
-    /// The time there and back.
+    /// The round-trip time.
     pub time: Duration,
-    /// Where the figure comes from.
+    /// The source of the value.
     pub source: RoundTripSource,
 }
 
-/// Where a round trip comes from, the most reliable source first.
+/// The source of a round trip, ordered from most to least reliable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RoundTripSource {
@@ -41,12 +41,12 @@ pub enum RoundTripSource {
     Given,
     /// A published measurement.
     Measured {
-        /// Its month, such as "June 2020".
+        /// The month of the measurement, such as "June 2020".
         date: &'static str,
     },
     /// The measurement between the nearest measured regions, scaled by a linear function of the distance.
     Estimated {
-        /// Nine in ten measured round trips, each estimated without its two regions, differ from their estimate by at most this share.
+        /// The 90th percentile of the relative error, from estimating each measured round trip without the data of its two regions.
         error_percent: u32,
     },
 }
@@ -54,12 +54,12 @@ pub enum RoundTripSource {
 impl<'s> RoundTrips<'s> {
     /// Indexes the links.
     pub fn new(links: &'s [Link]) -> Self {
-        Self { given: links.iter().rev().map(|link| (pair(&link.between.0, &link.between.1), link.round_trip)).collect() }
+        Self { given: links.iter().rev().map(|link| (region_pair(&link.between.0, &link.between.1), link.round_trip)).collect() }
     }
 
-    /// The round trip between two regions, if it is known. Within one region, only a link gives it.
+    /// Returns the round trip between two regions, if it is known. Within one region, only a link can provide it.
     pub fn between(&self, a: &str, b: &str) -> Option<RoundTrip> {
-        let (a, b) = pair(a, b);
+        let (a, b) = region_pair(a, b);
         if let Some(&time) = self.given.get(&(a, b)) {
             return Some(RoundTrip { time, source: RoundTripSource::Given });
         }
@@ -82,8 +82,8 @@ impl fmt::Display for RoundTripSource {
     }
 }
 
-/// The identities of two regions, in an order that does not depend on the direction.
-pub(crate) fn pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
+/// Returns the canonical names of two regions, sorted so that the direction does not matter.
+pub(crate) fn region_pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
     let (a, b) = (identity(a), identity(b));
     (a.min(b), a.max(b))
 }
@@ -91,7 +91,7 @@ pub(crate) fn pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
 const TABLES: [&str; 2] = [include_str!("../regions/aws-2020-19.csv"), include_str!("../regions/gcp-2020-20.csv")];
 const MEASURED_IN: &str = "June 2020";
 
-/// Milliseconds by the [`pair`] of ids.
+/// Measured round trips in milliseconds, keyed by [`region_pair`].
 static MEASURED: LazyLock<HashMap<(&str, &str), f64>> = LazyLock::new(|| measurements().collect());
 
 fn measurements() -> impl Iterator<Item = ((&'static str, &'static str), f64)> {
@@ -106,24 +106,24 @@ fn measurements() -> impl Iterator<Item = ((&'static str, &'static str), f64)> {
     })
 }
 
-/// A straight line through the measurements.
-struct Fit {
+/// A linear fit of round-trip time against distance.
+struct LinearFit {
     base_ms: f64,
     ms_per_km: f64,
 }
 
-static FIT: LazyLock<Fit> = LazyLock::new(|| {
+static FIT: LazyLock<LinearFit> = LazyLock::new(|| {
     let distance_km = |a, b| Some(CloudRegion::distance_km(regions::find(a)?, regions::find(b)?));
     let points: Vec<(f64, f64)> = measurements().filter_map(|((a, b), ms)| Some((distance_km(a, b)?, ms))).collect();
-    // Least squares of the relative error: the many long routes must not decide the short ones.
+    // Minimise the squared relative error, so that the many long routes do not dominate the short ones.
     let sum = |term: &dyn Fn(f64, f64) -> f64| points.iter().map(|&(km, ms)| term(km, ms) / (ms * ms)).sum::<f64>();
     let weight = sum(&|_, _| 1.0);
     let (mean_km, mean_ms) = (sum(&|km, _| km) / weight, sum(&|_, ms| ms) / weight);
     let ms_per_km = sum(&|km, ms| (km - mean_km) * (ms - mean_ms)) / sum(&|km, _| (km - mean_km).powi(2));
-    Fit { base_ms: mean_ms - ms_per_km * mean_km, ms_per_km }
+    LinearFit { base_ms: mean_ms - ms_per_km * mean_km, ms_per_km }
 });
 
-/// The regions of each table of measurements.
+/// The regions in each measurement table.
 static MEASURED_REGIONS: LazyLock<[Vec<&CloudRegion>; 2]> =
     LazyLock::new(|| TABLES.map(|table| table.lines().filter_map(|line| regions::find(line.split_once(',')?.0)).collect()));
 
@@ -134,8 +134,8 @@ static ERROR_PERCENT: LazyLock<u32> = LazyLock::new(|| {
     errors.get(errors.len() * 9 / 10).map_or(100, |error| (error * 100.0).round() as u32)
 });
 
-/// Cables take detours that distance does not show, so an estimate follows the measured route between the two regions' nearest
-/// neighbours, if those are nearer to them than they are to each other.
+/// Estimates a round trip from distance. Cables take detours, so the estimate is scaled by the measured route between the regions' nearest
+/// neighbours, provided that those neighbours are close relative to the distance between `a` and `b`.
 fn estimate_ms(a: &CloudRegion, b: &CloudRegion, ignored: &[&str]) -> f64 {
     let km = a.distance_km(b);
     let route = |table: &Vec<&'static CloudRegion>| {
@@ -151,7 +151,7 @@ fn estimate_ms(a: &CloudRegion, b: &CloudRegion, ignored: &[&str]) -> f64 {
     FIT.estimate_ms(km) * detour
 }
 
-impl Fit {
+impl LinearFit {
     fn estimate_ms(&self, km: f64) -> f64 {
         self.base_ms + self.ms_per_km * km
     }

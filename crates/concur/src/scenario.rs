@@ -1,24 +1,25 @@
-//! What a system is for: its clients, their workload, and the failures that it must survive.
+//! Scenarios: a system's clients, their workload, and the failures that it must survive.
 //!
-//! These tables stand in the system's own file. Running a system ignores them; `concur lab` looks for the system that serves them best.
+//! The scenario tables are part of the system file. A running system ignores them; `concur lab` searches for the system that serves them
+//! best.
 
-use crate::{Document, Freshness, Invalid, Level, Order, System};
+use crate::{Document, Freshness, Level, Order, System, ValidationError};
 use concur_decision::DecisionMaking;
 
-/// A system's surroundings. Write a literal that ends in `..Scenario::default()`, or read one with [`Scenario::from_toml`].
+/// The environment and requirements of a system. Write a literal that ends in `..Scenario::default()`, or use [`Scenario::from_toml`].
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Scenario {
-    /// What the file says of the system itself: its goals, its order, round trips, and perhaps members.
+    /// The system settings from the file: goals, order, round trips and, optionally, members.
     pub system: System,
-    /// Where clients are, and how many of them compared with the other regions.
+    /// The relative number of clients in each region.
     pub clients: Vec<(String, f64)>,
-    /// What may be chosen.
+    /// The search space.
     pub candidates: Candidates,
-    /// What the clients do.
+    /// The clients' workload.
     pub workload: Workload,
-    /// The failures to survive. Without a loss among them, the loss of any one region.
+    /// The failures to survive. If none is a region loss, the loss of any single region is assumed.
     pub fears: Vec<FailureScenario>,
-    /// The clients and workloads of the system's namespaces, where they differ from the above.
+    /// Per-namespace overrides of the clients and the workload.
     pub namespaces: Vec<NamespaceScenario>,
     /// The bandwidth of links. A link without one is unlimited.
     pub bandwidths: Vec<Bandwidth>,
@@ -29,20 +30,20 @@ pub struct Scenario {
 pub struct NamespaceScenario {
     /// The name of one of [`System::namespaces`].
     pub name: String,
-    /// Its clients by region; if empty, those of the scenario.
+    /// The clients by region; if empty, the scenario's clients.
     pub clients: Vec<(String, f64)>,
-    /// Its workload; if `None`, that of the scenario.
+    /// The workload; if `None`, the scenario's workload.
     pub workload: Option<Workload>,
-    /// Its order; if `None`, the lab may choose it for a workload of its own.
+    /// The order; if `None` and the namespace has its own workload, the lab may choose it.
     pub order: Option<Order>,
 }
 
 /// The bandwidth of a link, in each direction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Bandwidth {
-    /// The two regions; if `None`, every link between regions that has no bandwidth of its own.
+    /// The two regions; if `None`, the default for all links between regions.
     pub between: Option<(String, String)>,
-    /// The bandwidth.
+    /// The bandwidth, in bits per second.
     pub bits_per_second: u64,
 }
 
@@ -59,7 +60,7 @@ pub enum Api {
 impl Api {
     pub(crate) const NAMES: [(&str, Self); 2] = [("etcd", Self::Etcd), ("native", Self::Native)];
 
-    /// Its name in a file.
+    /// Returns the name used in TOML.
     pub fn name(self) -> &'static str {
         Self::NAMES[self as usize].0
     }
@@ -86,18 +87,18 @@ impl Feature {
         ("revisions", Self::Revision),
     ];
 
-    /// Its name in a file.
+    /// Returns the name used in TOML.
     pub fn name(self) -> &'static str {
         Self::NAMES[self as usize].0
     }
 }
 
-/// What may be chosen for a system. Where a list is empty, there is no restriction.
+/// The lab's search space. An empty list selects the default.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Candidates {
-    /// The regions that may hold replicas; if empty, those of the clients and of the file.
+    /// The regions that may hold replicas; if empty, the client regions and the regions in the file.
     pub regions: Vec<String>,
-    /// How many replicas; if empty, 3 and 5.
+    /// The replica counts; if empty, 3 and 5.
     pub replicas: Vec<usize>,
     /// The strategies; if empty, all.
     pub strategies: Vec<DecisionMaking>,
@@ -105,26 +106,26 @@ pub struct Candidates {
     pub order: Option<Order>,
 }
 
-/// What all clients together do.
+/// The combined workload of all clients.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Workload {
-    /// How many clients there are. Each waits for its answer before it asks again, unless there is a rate.
+    /// The number of clients. Without a `rate`, they run in a closed loop: each waits for a reply before its next request.
     pub clients: usize,
-    /// Operations a second, whether or not earlier ones were answered.
+    /// The open-loop request rate, in operations per second.
     pub rate: Option<f64>,
-    /// The share of reads among operations, 0 to 1.
+    /// The fraction of operations that are reads, from 0 to 1.
     pub reads: f64,
-    /// The consistency of reads.
+    /// The read level.
     pub level: Level,
-    /// The share of operations, 0 to 1, on one key that everybody uses. The others are on keys of the client's own.
+    /// The fraction of operations on one shared hot key, from 0 to 1. The other operations use per-client keys.
     pub conflicts: f64,
-    /// The size of a value.
+    /// The size of a value, in bytes.
     pub value_bytes: usize,
-    /// Any of the six levels, in place of `level`.
+    /// Any of the six read levels. Overrides `level`.
     pub freshness: Option<Freshness>,
-    /// The share of clients, 0 to 1, whose every operation is on the key that everybody uses.
+    /// The fraction of clients that use only the hot key, from 0 to 1.
     pub conflicting_clients: f64,
-    /// The API of the clients; if `None`, the lab answers for both.
+    /// The clients' API; if `None`, the lab reports on both.
     pub api: Option<Api>,
     /// The features that the clients need.
     pub needs: Vec<Feature>,
@@ -148,17 +149,17 @@ impl Default for Workload {
 }
 
 impl Workload {
-    /// The level of its reads.
+    /// Returns the effective read level.
     pub fn read_level(&self) -> Freshness {
         self.freshness.unwrap_or(self.level.into())
     }
 
-    /// The share of all operations on the hot key, from `conflicts` and `conflicting_clients` together.
+    /// Returns the fraction of all operations on the hot key, combining `conflicts` and `conflicting_clients`.
     pub fn conflict_rate(&self) -> f64 {
         self.conflicting_clients + (1.0 - self.conflicting_clients) * self.conflicts
     }
 
-    /// Whether its clients rule out an order per key.
+    /// Returns whether the workload rules out per-key order.
     pub fn needs_total_order(&self) -> bool {
         self.api == Some(Api::Etcd) || !self.needs.is_empty()
     }
@@ -169,16 +170,16 @@ impl Workload {
 pub enum FailureScenario {
     /// These regions fail together.
     Lose(Vec<String>),
-    /// The disks of this region take ten times as long.
+    /// The disks in this region are ten times slower.
     SlowDisk(String),
-    /// The machines of this region take ten times as long.
+    /// The machines in this region are ten times slower.
     Slow(String),
-    /// These two regions do not reach each other.
+    /// These two regions are partitioned from each other.
     Cut(String, String),
 }
 
 impl FailureScenario {
-    /// The regions that it names.
+    /// Returns the regions involved.
     pub fn regions(&self) -> Vec<&String> {
         match self {
             Self::Lose(regions) => regions.iter().collect(),
@@ -189,7 +190,7 @@ impl FailureScenario {
 }
 
 impl Scenario {
-    /// Every name of a region that the scenario uses, in any spelling and perhaps more than once. The names of the system come first.
+    /// Returns every region name in the scenario as it was spelt, possibly with duplicates. The system's regions come first.
     pub fn region_names(&self) -> impl Iterator<Item = &String> {
         let members = self.system.members.iter().map(|member| &member.region).filter(|region| !region.is_empty());
         let clients = self.clients.iter().chain(self.namespaces.iter().flat_map(|namespace| &namespace.clients)).map(|(region, _)| region);
@@ -197,13 +198,15 @@ impl Scenario {
         members.chain(self.system.regions.keys()).chain(clients).chain(&self.candidates.regions).chain(failures)
     }
 
-    /// Reads a scenario. Its system need not be able to run: the lab chooses the members, and keeps the goals and the jurisdictions.
+    /// Parses a scenario. The system need not meet its goals or jurisdictions yet: they are kept as constraints for the lab, which chooses
+    /// the members.
     ///
     /// # Errors
-    /// Returns every finding if one of them is an error.
-    pub fn from_toml(text: &str) -> Result<Self, Invalid> {
+    ///
+    /// Returns all findings if at least one is an error.
+    pub fn from_toml(text: &str) -> Result<Self, ValidationError> {
         let (mut goals, mut jurisdictions) = Default::default();
-        let document = Document::read_under(text, |system| {
+        let document = Document::read_with_overrides(text, |system| {
             goals = std::mem::take(&mut system.goals);
             jurisdictions = system.namespaces.iter_mut().map(|namespace| std::mem::take(&mut namespace.jurisdiction)).collect::<Vec<_>>();
         });
@@ -250,8 +253,8 @@ cut = [\"us-east-1\", \"eu-west-1\"]
 ";
 
     #[test]
-    fn a_scenario_is_read_from_a_systems_file() {
-        let scenario = Scenario::from_toml(FILE).expect("goals without members are for whoever chooses them");
+    fn scenario_is_parsed_from_system_file() {
+        let scenario = Scenario::from_toml(FILE).expect("a scenario may have goals without members");
         assert_eq!(scenario.clients, [("eu-west-1".into(), 0.4), ("us-east-1".into(), 0.6)]);
         assert_eq!((scenario.system.goals.write_latency, scenario.system.goals.regions_lost), (Some(Duration::from_millis(250)), 1));
         assert_eq!((&scenario.candidates.replicas[..], scenario.candidates.strategies.len()), (&[3, 5][..], 2));
@@ -264,8 +267,8 @@ cut = [\"us-east-1\", \"eu-west-1\"]
     }
 
     #[test]
-    fn a_scenarios_mistakes_have_their_places() {
-        for (wrong, code) in [
+    fn scenario_errors_have_locations() {
+        for (invalid, code) in [
             ("[workload]\nreads = \"many\"", "C004"),
             ("[workload]\nreads = 1.5", "C004"),
             ("[workload]\nclients = 0", "C004"),
@@ -276,8 +279,11 @@ cut = [\"us-east-1\", \"eu-west-1\"]
             ("[[fear]]\nslow = \"a\"\nslow_disk = \"b\"", "C080"),
             ("[clients]\na = \"some\"", "C004"),
         ] {
-            let found = Scenario::from_toml(wrong).expect_err(wrong).findings;
-            assert!(found.iter().any(|finding| finding.code == code && finding.place.is_some_and(|place| place.line > 0)), "{found:?}");
+            let findings = Scenario::from_toml(invalid).expect_err(invalid).findings;
+            assert!(
+                findings.iter().any(|finding| finding.code == code && finding.place.is_some_and(|place| place.line > 0)),
+                "{findings:?}"
+            );
         }
     }
 }

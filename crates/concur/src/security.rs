@@ -1,26 +1,26 @@
-//! How connections are encrypted, and whose are taken.
+//! TLS settings of a system.
 //!
-//! An address that begins with `https://` is served by TLS, and dialled by TLS; one without stays in the clear beside it. Clients and peers
-//! have files of their own, so that a client's authority lets nobody vote.
+//! Addresses that start with `https://` are served and dialled over TLS; other addresses use plaintext, and the two can be mixed. Clients
+//! and peers have separate files, so that a certificate from the client CA cannot be used to vote.
 
-use concur_tls::{Rules, TlsOptions};
+use concur_tls::{TlsOptions, TlsPolicy};
 
-/// How connections are encrypted, and whose are taken.
+/// The TLS settings for client and peer connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Security {
-    /// Clients' connections.
+    /// The settings for client connections.
     pub client: TlsOptions,
-    /// Peers' connections.
+    /// The settings for peer connections.
     pub peer: TlsOptions,
-    /// Versions and suites.
-    pub rules: Rules,
-    /// For how many years a certificate counts that a node makes itself.
+    /// The allowed TLS versions and cipher suites.
+    pub rules: TlsPolicy,
+    /// The validity period of self-signed certificates, in years.
     pub self_signed_years: u32,
 }
 
 impl Default for Security {
     fn default() -> Self {
-        Self { client: TlsOptions::default(), peer: TlsOptions::default(), rules: Rules::default(), self_signed_years: 1 }
+        Self { client: TlsOptions::default(), peer: TlsOptions::default(), rules: TlsPolicy::default(), self_signed_years: 1 }
     }
 }
 
@@ -51,18 +51,18 @@ client = \"https://10.0.0.1:2379\"
 ";
 
     #[test]
-    fn a_file_says_how_connections_are_encrypted() {
-        let security = System::from_toml(FILE).expect("beyond loopback, but by TLS").security;
+    fn security_tables_are_parsed_and_validated() {
+        let security = System::from_toml(FILE).expect("non-loopback addresses are allowed with TLS").security;
         assert_eq!((security.rules.version_min, security.self_signed_years), (Version::V13, 2));
         assert!(security.client.client_cert_auth && security.peer.auto);
         assert_eq!(
             (security.client.trusted_ca_file.as_path(), &security.peer.allowed_names[..]),
             (Path::new("ca.pem"), &["peer".to_owned()][..])
         );
-        let found = |text: &str| Document::read(text).findings().iter().map(|finding| finding.code).collect::<Vec<_>>();
-        assert!(found(&FILE.replace("key_file = \"c.key\"\n", "")).contains(&"C064"), "half a pair");
-        assert!(found(&FILE.replace("auto = true\n", "")).contains(&"C064"), "no certificate for peers");
-        assert!(found(&FILE.replace("[security.client]", "cipher_suites = [\"RC4\"]\n[security.client]")).contains(&"C069"));
-        assert!(found(&FILE.replace("https://10.0.0.1:2379", "10.0.0.1:2379")).contains(&"C060"), "in the clear");
+        let codes = |text: &str| Document::read(text).findings().iter().map(|finding| finding.code).collect::<Vec<_>>();
+        assert!(codes(&FILE.replace("key_file = \"c.key\"\n", "")).contains(&"C064"), "certificate without a key");
+        assert!(codes(&FILE.replace("auto = true\n", "")).contains(&"C064"), "no certificate for peers");
+        assert!(codes(&FILE.replace("[security.client]", "cipher_suites = [\"RC4\"]\n[security.client]")).contains(&"C069"));
+        assert!(codes(&FILE.replace("https://10.0.0.1:2379", "10.0.0.1:2379")).contains(&"C060"), "plaintext listener");
     }
 }

@@ -1,14 +1,14 @@
-//! Suggests the word that a misspelt one probably means.
+//! Spelling suggestions for "did you mean" hints.
 
-/// The word that was probably meant, if one is near enough.
+/// Returns the candidate closest to `word`, if it is close enough.
 pub(crate) fn nearest<'w>(word: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
     let word = word.to_lowercase();
-    let near = words.into_iter().map(|w| (distance(&word, &w.to_lowercase()), w)).min()?;
-    (near.0 <= 1 + word.len() / 4).then_some(near.1)
+    let best = words.into_iter().map(|w| (edit_distance(&word, &w.to_lowercase()), w)).min()?;
+    (best.0 <= 1 + word.len() / 4).then_some(best.1)
 }
 
-/// How many letters must be added, removed or changed (Levenshtein 1966).
-fn distance(a: &str, b: &str) -> usize {
+/// Returns the number of character insertions, deletions and substitutions between two strings (Levenshtein 1966).
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {

@@ -1,83 +1,82 @@
-//! Key-value stores of members that run in this program.
+//! The key-value API of in-process members.
 
-use crate::Running;
+use crate::RunningMember;
 use bytes::Bytes;
 use concur_core::{Footprint, Freshness, ReadToken, Wire};
 use concur_kv::{Answer, Command, DeleteRange, Kv, KvError, LeaseId, Oversized, Put, Query, RangeQuery, Reply};
 use concur_server::handle::store::StoreHandle;
-use concur_server::handle::{Consistency, Handle, Level, ReadOptions, Refused, TokenRefused, Tokened};
-use concur_server::watch::{Create, Events, KeyChange, Told};
+use concur_server::handle::{Consistency, Handle, Level, ReadOptions, Refused, TokenRefused, TokenRequest};
+use concur_server::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-/// How long a request to a store may take.
-const TIME_MAX: Duration = Duration::from_secs(7);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// A key-value store, as one member has it.
+/// A key-value store, accessed through one member.
 #[derive(Debug, Clone)]
 pub struct Store {
     handle: Handle<Kv>,
     store: Option<StoreHandle>,
-    /// The level of reads that name none.
+    /// The default read level.
     reads: Freshness,
     timeout: Duration,
 }
 
-/// Why a request to the store failed.
+/// The error of a store request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The replica refused the request, or did not answer in time.
+    /// The replica rejected the request, or the request timed out.
     #[error("{0}")]
     Refused(Refused),
-    /// The store refused the request.
+    /// The store rejected the request.
     #[error(transparent)]
     Kv(#[from] KvError),
 }
 
-/// Why a request with a token failed.
+/// The error of a request that carries a read token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The replica refused the request or its token, or did not answer in time.
+    /// The replica rejected the request or its token, or the request timed out.
     #[error(transparent)]
     Refused(#[from] TokenRefused),
-    /// The store refused the request.
+    /// The store rejected the request.
     #[error(transparent)]
     Kv(#[from] KvError),
 }
 
-/// The answer to a read.
+/// The response to [`Store::read`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Served {
+pub struct ReadResponse {
     /// The key's value, if it exists.
     pub value: Option<Bytes>,
-    /// The level served: weaker than asked only with [`ReadOptions::degrade`].
+    /// The level that was served. It is weaker than requested only with [`ReadOptions::degrade`].
     pub level: Freshness,
 }
 
-/// What is watched.
+/// The parameters of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watch {
-    /// The key, or the first of the range.
+    /// The key, or the start of the range.
     pub key: Bytes,
-    /// The end of the range, exclusive. Empty for one key; one zero byte for all keys from the first on.
+    /// The exclusive end of the range. Empty watches a single key; a single zero byte watches all keys from `key` on.
     pub range_end: Bytes,
     /// The revision to start at; 0 for the next one.
     pub revision: u64,
-    /// Whether events have the previous value.
+    /// Whether events include the previous value.
     pub previous: bool,
 }
 
-/// A watch at one member.
+/// An open watch on one member.
 #[derive(Debug)]
-pub struct Watching {
-    events: Events,
-    /// Changes that came with the first answer.
-    ready: Vec<KeyChange>,
-    /// Everything up to here was told.
+pub struct WatchStream {
+    events: Subscription,
+    /// The changes that arrived with the first response.
+    buffered: Vec<KeyChange>,
+    /// All changes up to this revision have been returned.
     revision: u64,
 }
 
-/// Why a watch ended.
+/// The error that ended a watch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// The requested revision was compacted.
@@ -86,24 +85,29 @@ pub enum WatchError {
         /// The oldest available revision.
         oldest: u64,
     },
-    /// The store refuses the watch, at every member.
+    /// The store rejected the watch. Every member would reject it.
     #[error("{0}")]
     Refused(String),
-    /// This member no longer serves the watch. Another may, from the revision after [`Watching::revision`].
+    /// This member no longer serves the watch. Resume on another member, from the revision after [`WatchStream::revision`].
     #[error("this member no longer serves the watch: {0}")]
     Gone(String),
 }
 
-impl Running<Kv> {
-    /// The store of a namespace, if this member votes in it.
+impl RunningMember<Kv> {
+    /// Returns the store of a namespace, if this member votes in it.
     pub fn store(&self, namespace: &str) -> Option<Store> {
         let reads = self.reads.get(namespace).copied().unwrap_or_default();
-        Some(Store { handle: self.handle(namespace)?, store: self.store_handle(namespace), reads, timeout: TIME_MAX })
+        Some(Store { handle: self.handle(namespace)?, store: self.store_handle(namespace), reads, timeout: REQUEST_TIMEOUT })
     }
 }
 
 impl Store {
-    /// Applies any command of the store. A lease without an ID gets one. A write whose reply is too large fails with [`Refused::Unknown`].
+    /// Executes any store command. A lease grant without an ID is assigned one.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::Refused`] if the replica rejects the request or it times out, and [`StoreError::Kv`] if the store rejects it.
+    /// A write whose reply is too large fails with [`Refused::Unknown`].
     pub async fn execute(&self, command: &Command) -> Result<Reply, StoreError> {
         self.execute_bounded(command).await?.map_err(|oversized| match oversized.applied {
             true => StoreError::Refused(Refused::Unknown),
@@ -111,7 +115,12 @@ impl Store {
         })
     }
 
-    /// Like [`execute`](Self::execute), but says what was applied if the reply is above [`ANSWER_BYTES_MAX`](concur_kv::ANSWER_BYTES_MAX).
+    /// Like [`execute`](Self::execute), but reports what was applied if the reply exceeds
+    /// [`ANSWER_BYTES_MAX`](concur_kv::ANSWER_BYTES_MAX).
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`execute`](Self::execute), except that an oversized reply is the inner `Err`.
     pub async fn execute_bounded(&self, command: &Command) -> Result<Result<Reply, Oversized>, StoreError> {
         let body = self.handle.execute(None, encode(command), self.timeout).await.map_err(StoreError::Refused)?.body;
         Ok(match Oversized::in_reply(&body) {
@@ -120,23 +129,35 @@ impl Store {
         })
     }
 
-    /// Applies a command after everything that `token` names, and adds it to the token.
+    /// Executes a command after everything that `token` covers, and advances the token to cover the command.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`TokenError`] if the request or the token is rejected, or the request times out.
     pub async fn execute_after(&self, command: &Command, token: &mut ReadToken) -> Result<Reply, TokenError> {
-        let write = Tokened::Write { session: None, body: encode(command) };
-        let (reply, covering) = self.handle.with_token(token.clone(), write, self.timeout).await?;
-        *token = covering;
+        let write = TokenRequest::Write { session: None, body: encode(command) };
+        let (reply, reply_token) = self.handle.with_token(token.clone(), write, self.timeout).await?;
+        *token = reply_token;
         if Oversized::in_reply(&reply.body).is_some_and(|oversized| oversized.applied) {
             return Err(TokenRefused::Refused(Refused::Unknown).into());
         }
         Ok(decode(&reply.body)?)
     }
 
-    /// Writes one key; returns the revision.
+    /// Writes one key and returns the revision.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`execute`](Self::execute).
     pub async fn put(&self, key: &str, value: &str) -> Result<i64, StoreError> {
         self.put_bytes(key.to_owned(), value.to_owned()).await
     }
 
-    /// Writes one key, either of any bytes; returns the revision.
+    /// Writes one binary key and value, and returns the revision.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`execute`](Self::execute).
     pub async fn put_bytes(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, StoreError> {
         match self.execute(&Command::Put(Put { key: key.into(), value: value.into(), ..Put::default() })).await? {
             Reply::Put(reply) => Ok(reply.revision.0),
@@ -144,7 +165,11 @@ impl Store {
         }
     }
 
-    /// Deletes one key; returns whether it existed.
+    /// Deletes one key and returns whether it existed.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`execute`](Self::execute).
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, StoreError> {
         match self.execute(&Command::DeleteRange(DeleteRange { key: key.into(), ..DeleteRange::default() })).await? {
             Reply::DeleteRange(reply) => Ok(reply.deleted > 0),
@@ -152,98 +177,128 @@ impl Store {
         }
     }
 
-    /// Reads one key, linearizably, whatever the namespace's `reads` is.
+    /// Reads one key linearizably, regardless of the namespace's `reads` setting.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`StoreError`] if the request is rejected or times out.
     pub async fn get(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
-        self.look(key.to_owned().into(), Level::Strong).await
+        self.get_at_level(key.to_owned().into(), Level::Strong).await
     }
 
-    /// Reads one key of any bytes, linearizably.
+    /// Reads one binary key linearizably.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`get`](Self::get).
     pub async fn get_bytes(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, StoreError> {
-        self.look(key.into(), Level::Strong).await
+        self.get_at_level(key.into(), Level::Strong).await
     }
 
-    /// Reads one key from what this member has applied, which may be old.
+    /// Reads one key from this member's applied state, which may be stale.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`get`](Self::get).
     pub async fn get_eventual(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
-        self.look(key.to_owned().into(), Level::Eventual).await
+        self.get_at_level(key.to_owned().into(), Level::Eventual).await
     }
 
-    /// Reads one key and misses nothing that `consistency` names: another member's [`GroupStatus::applied`](crate::GroupStatus), say.
+    /// Reads one key from a state at least as recent as `consistency`, for example another member's
+    /// [`GroupStatus::applied`](crate::GroupStatus).
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`get`](Self::get).
     pub async fn get_with(&self, key: impl Into<Bytes>, consistency: impl Into<Consistency>) -> Result<Option<Bytes>, StoreError> {
-        self.look(key.into(), consistency).await
+        self.get_at_level(key.into(), consistency).await
     }
 
-    /// Reads one key at any level; with the default options, at the namespace's. `token` names what the caller has seen and written at any
-    /// member, and the answer is added to it.
-    pub async fn read(&self, key: impl Into<Bytes>, options: ReadOptions, token: &mut ReadToken) -> Result<Served, TokenError> {
+    /// Reads one key at any level; the default options use the namespace's level. `token` records what the caller has read and written on
+    /// any member, and is advanced to cover the response.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`TokenError`] if the request or the token is rejected, or the request times out.
+    pub async fn read(&self, key: impl Into<Bytes>, options: ReadOptions, token: &mut ReadToken) -> Result<ReadResponse, TokenError> {
         let query = Query::Range(RangeQuery { key: key.into(), ..RangeQuery::default() }).to_bytes();
         let (level, answer) = self.handle.read(token.clone(), options, self.reads, query, self.timeout).await;
-        let (reply, covering) = answer?;
-        // A token of another history stays as it is, so that the levels that rest on it go on refusing it.
-        let _ = token.learn(&covering);
+        let (reply, reply_token) = answer?;
+        // A token from another history is left unchanged, so that token-based read levels keep rejecting it.
+        let _ = token.merge_response(&reply_token);
         match decode(&reply.body)? {
-            Reply::Read(Answer::Range(range)) => Ok(Served { value: range.kvs.into_iter().next().map(|kv| kv.value), level }),
+            Reply::Read(Answer::Range(range)) => Ok(ReadResponse { value: range.kvs.into_iter().next().map(|kv| kv.value), level }),
             Reply::Read(Answer::Refused(error)) => Err(error.into()),
             _ => Err(KvError::Malformed.into()),
         }
     }
 
-    async fn look(&self, key: Bytes, level: impl Into<Consistency>) -> Result<Option<Bytes>, StoreError> {
+    async fn get_at_level(&self, key: Bytes, level: impl Into<Consistency>) -> Result<Option<Bytes>, StoreError> {
         let footprint = Footprint::read(key.clone());
         let query = RangeQuery { key, ..RangeQuery::default() };
-        let looked = self.handle.look(level, footprint, self.timeout, move |kv: &Kv| kv.range(&query)).await;
-        let (answer, _) = looked.map_err(StoreError::Refused)?;
+        let result = self.handle.read_with(level, footprint, self.timeout, move |kv: &Kv| kv.range(&query)).await;
+        let (answer, _) = result.map_err(StoreError::Refused)?;
         Ok(answer?.kvs.into_iter().next().map(|kv| kv.value))
     }
 
-    /// Watches a key or a range of keys, in a namespace that keeps its history. Returns once the watch is created: no later change is missed.
-    pub async fn watch(&self, watch: Watch) -> Result<Watching, WatchError> {
+    /// Watches a key or a range of keys. Returns once the watch is created, so no later change is missed.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`WatchError::Refused`] if the namespace keeps no history or the request is invalid, and [`WatchError::Gone`] if this member
+    /// cannot serve the watch.
+    pub async fn watch(&self, watch: Watch) -> Result<WatchStream, WatchError> {
         let Some(store) = &self.store else {
-            return Err(WatchError::Refused("this namespace has no watches: it does not keep a history of revisions".into()));
+            return Err(WatchError::Refused("this namespace does not support watches: it does not keep a history of revisions".into()));
         };
         let Watch { key, range_end, revision, previous } = watch;
         let start = i64::try_from(revision).map_err(|_| WatchError::Refused(format!("revision {revision} is out of range")))?;
-        let create = Create { key, range_end, start, prev_kv: previous, ..Create::default() };
-        // Without a leader nothing changes, and the watch goes on behind it.
-        let events = Events::open(store, create, false).await.map_err(|refusal| WatchError::Gone(refusal.to_string()))?;
-        let mut watching = Watching { events, ready: Vec::new(), revision: 0 };
-        watching.ready = watching.take().await?;
-        Ok(watching)
+        let create = WatchSpec { key, range_end, start, prev_kv: previous, ..WatchSpec::default() };
+        // The watch does not require a leader: nothing changes without one, and the watch continues once a leader is elected.
+        let events = Subscription::open(store, create, false).await.map_err(|error| WatchError::Gone(error.to_string()))?;
+        let mut stream = WatchStream { events, buffered: Vec::new(), revision: 0 };
+        stream.buffered = stream.receive().await?;
+        Ok(stream)
     }
 }
 
-impl Watching {
-    /// Waits for the next changes, in order.
+impl WatchStream {
+    /// Waits for the next changes and returns them in order.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`WatchError`] when the watch ends.
     pub async fn next(&mut self) -> Result<Vec<KeyChange>, WatchError> {
-        let mut changes = std::mem::take(&mut self.ready);
+        let mut changes = std::mem::take(&mut self.buffered);
         while changes.is_empty() {
-            changes = self.take().await?;
+            changes = self.receive().await?;
         }
         Ok(changes)
     }
 
-    /// The revision up to which all changes were returned.
+    /// Returns the revision up to which all changes have been returned.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    async fn take(&mut self) -> Result<Vec<KeyChange>, WatchError> {
+    async fn receive(&mut self) -> Result<Vec<KeyChange>, WatchError> {
         match self.events.next().await {
-            Some(Told::Changes(changes, revision)) => {
+            Some(WatchUpdate::Changes(changes, revision)) => {
                 self.revision = self.revision.max(revision);
                 Ok(changes)
             }
-            Some(Told::Compacted(oldest)) => Err(WatchError::Compacted { oldest }),
-            Some(Told::Ended(why)) => Err(WatchError::Refused(why)),
-            Some(Told::Elsewhere(why)) => Err(WatchError::Gone(why)),
+            Some(WatchUpdate::Compacted(oldest)) => Err(WatchError::Compacted { oldest }),
+            Some(WatchUpdate::Ended(reason)) => Err(WatchError::Refused(reason)),
+            Some(WatchUpdate::Unavailable(reason)) => Err(WatchError::Gone(reason)),
             None => Err(WatchError::Gone("the member stopped".into())),
         }
     }
 }
 
-/// Encodes a command. A lease without an ID gets one.
+/// Encodes a command, assigning an ID to a lease grant that has none.
 fn encode(command: &Command) -> Bytes {
     let Command::LeaseGrant { id: LeaseId(0), ttl_s } = *command else { return command.to_bytes() };
-    // One that is drawn at random and taken is as good as impossible.
+    // A collision between random 63-bit IDs is negligible.
     let id = RandomState::new().hash_one(ttl_s) >> 1;
     Command::LeaseGrant { id: LeaseId(i64::try_from(id.max(1)).unwrap_or(1)), ttl_s }.to_bytes()
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// A replicated system. Write a literal that ends in `..System::default()`, or read one with [`System::from_toml`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct System {
-    /// The number of voters. If `members` are listed it must be their number; without a list, so many members are created.
+    /// The number of voters. It must equal the number of `members`; if none are listed, this many are generated.
     pub quorum_size: usize,
     /// How members exchange messages.
     pub network: Network,
@@ -21,27 +21,27 @@ pub struct System {
     pub peer_management: PeerManagement,
     /// The strategy: the consensus protocol.
     pub decision_making: DecisionMaking,
-    /// The regions and members that are to lead, the most preferred first; if empty, whoever is elected leads. Of a region, any member may
-    /// lead. Every namespace takes the first that votes in it. Strategies without a leader ignore it.
+    /// The preferred leaders, as region or member names in order of preference; if empty, any member may lead. A region stands for all of
+    /// its members. Each namespace uses the first entry that votes in it. Leaderless strategies ignore this field.
     pub lead: Vec<String>,
     /// When a client gets the reply to a command.
     pub execution: Execution,
-    /// Whether the default namespace orders all commands, or those of each key.
+    /// Whether the default namespace is ordered totally or per key.
     pub order: Order,
-    /// The quorums.
+    /// The quorum sizes.
     pub quorums: Quorums,
-    /// The members. If there are none, `quorum_size` members `n1`, `n2` and so on listen on free ports of this machine.
+    /// The members. If empty, `quorum_size` members named `n1`, `n2` and so on listen on free local ports.
     pub members: Vec<Member>,
     /// The regions, by name.
     pub regions: BTreeMap<String, Region>,
     /// Round trips between regions, for predictions.
     pub links: Vec<Link>,
-    /// Namespaces beside the default one, each a consensus group of its own.
+    /// Namespaces in addition to the default one. Each is a separate consensus group.
     pub namespaces: Vec<Namespace>,
     /// The namespace that the etcd API serves; if empty, the default one.
     pub etcd_namespace: String,
-    /// The directory under which each member has a data directory of its name. If empty, a node that runs alone uses `NAME.concur`, and a
-    /// cluster in one program a temporary directory that it removes.
+    /// The parent of the members' data directories, each named after its member. If empty, a standalone node uses `NAME.concur`, and an
+    /// in-process cluster uses a temporary directory that is removed when it stops.
     pub data_dir: PathBuf,
     /// A token that distinguishes clusters with the same members.
     pub cluster_token: String,
@@ -49,11 +49,11 @@ pub struct System {
     pub timeouts: Timeouts,
     /// The limits.
     pub limits: Limits,
-    /// What the system must achieve. [`System::validate`] checks it; nothing enforces it.
+    /// The design goals. [`System::validate`] checks them; they are not enforced at run time.
     pub goals: Goals,
-    /// Whether listeners that other machines can reach may have no TLS.
+    /// Whether non-loopback listeners may run without TLS.
     pub insecure: bool,
-    /// Certificates and rules of TLS.
+    /// The TLS settings.
     pub security: Security,
 }
 
@@ -62,16 +62,16 @@ pub struct System {
 pub enum Network {
     /// Over long-lived streams between processes.
     Stream {
-        /// What the streams are made of.
+        /// The transport protocol.
         protocol: Transport,
         /// Whether messages go to all voters or only to a quorum.
         volume: Volume,
     },
-    /// Within this program, without sockets.
+    /// Within this process, without sockets.
     InProcess,
 }
 
-/// What streams between processes are made of.
+/// The transport protocol between processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     /// gRPC over HTTP/2.
@@ -81,9 +81,9 @@ pub enum Transport {
 /// Whether the membership can change while the system runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerManagement {
-    /// The listed members, for good.
+    /// The membership is fixed.
     Static,
-    /// The listed members at first. The members and the strategy can change while clients run.
+    /// The listed members are the initial configuration. The members and the strategy can change online.
     Dynamic,
 }
 
@@ -99,45 +99,45 @@ pub enum Execution {
 pub enum Order {
     /// All commands are ordered: each write takes the next revision of the namespace.
     Total,
-    /// Commands on the same key are ordered: each key has versions of its own.
+    /// Only commands on the same key are ordered, and each key has its own versions.
     PerKey,
 }
 
 /// The sizes of quorums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quorums {
-    /// The sizes of the strategy: majorities, by weight if members have weights.
+    /// The strategy's default sizes: majorities, weighted if members have weights.
     Majority,
     /// Fixed sizes for each phase.
     Counts {
-        /// To elect or recover, and to serve strong reads.
+        /// The quorum size for elections, recovery and strong reads.
         prepare: usize,
-        /// To write.
+        /// The quorum size for writes.
         accept: usize,
-        /// To write in one fast round, where the strategy has those.
+        /// The quorum size for fast-path writes, if the strategy has a fast path.
         fast: usize,
     },
 }
 
-/// A member.
+/// A member of a system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its name; unique.
+    /// The unique name.
     pub name: String,
-    /// Its region, or empty.
+    /// The region, or empty.
     pub region: String,
-    /// Its address for peers: `host:port`, or `https://host:port` for TLS.
+    /// The peer address: `host:port`, or `https://host:port` for TLS.
     pub peer: String,
-    /// Its address for clients, in the same form.
+    /// The client address, in the same form.
     pub client: String,
-    /// The weight of its vote.
+    /// The voting weight.
     pub weight: u64,
 }
 
-/// A place whose members may fail together.
+/// A failure domain: a site whose members may fail together.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Region {
-    /// Its jurisdiction, or empty.
+    /// The jurisdiction, or empty.
     pub jurisdiction: String,
 }
 
@@ -146,70 +146,70 @@ pub struct Region {
 pub struct Link {
     /// The two regions.
     pub between: (String, String),
-    /// The time there and back.
+    /// The round-trip time.
     pub round_trip: Duration,
 }
 
-/// A namespace beside the default one, with a consensus group of its own.
+/// An additional namespace, with its own consensus group.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Namespace {
-    /// Its name; unique.
+    /// The unique name.
     pub name: String,
-    /// Its strategy; if `None`, that of the system.
+    /// The strategy; if `None`, the system's strategy.
     pub decision_making: Option<DecisionMaking>,
-    /// The order of its commands.
+    /// The order of commands.
     pub order: Order,
-    /// The names of its voters; if empty, all members.
+    /// The names of the voters; if empty, all members.
     pub members: Vec<String>,
-    /// The consistency of reads that do not choose one.
+    /// The default read level.
     pub reads: Level,
-    /// Any of the six levels, in place of `reads`.
+    /// Any of the six read levels. Overrides `reads`.
     pub freshness: Option<Freshness>,
-    /// The jurisdiction in which all its voters must be, or empty.
+    /// The jurisdiction that all voters must be in, or empty.
     pub jurisdiction: String,
 }
 
-/// Timeouts.
+/// The timeouts of a system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
-    /// The interval of a leader's heartbeats.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// The election timeout: after one to two of these without a heartbeat, drawn at random, a follower starts an election.
+    /// The election timeout. A follower starts an election after a random period of one to two timeouts without a heartbeat.
     pub election: Duration,
-    /// The timeout of requests without a deadline of their own.
+    /// The timeout of requests that have no deadline.
     pub request: Duration,
-    /// How long a stopping node may take to hand over its leadership and to answer its clients.
+    /// The time that a stopping node has to transfer leadership and respond to pending requests.
     pub stop: Duration,
 }
 
-/// Limits.
+/// The size limits of a system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest request.
+    /// The maximum size of a request.
     pub request_bytes_max: usize,
-    /// The largest batch.
+    /// The maximum size of a batch.
     pub batch_bytes_max: usize,
-    /// How many batches a member may have proposed that are not committed yet. As many are as the distance to the other members takes: one on
-    /// a LAN.
+    /// The maximum number of uncommitted batches that a member may have proposed. The pipeline uses only as many as the round trip
+    /// requires: one on a LAN.
     pub batches_in_flight_max: usize,
-    /// How many commands may wait at one member, which refuses more.
+    /// The maximum number of commands queued on one member. Further commands are rejected.
     pub pending_commands_max: usize,
-    /// How many bytes of committed commands the log keeps for lagging members.
+    /// The amount of committed commands that the log retains for lagging members.
     pub retained_bytes_max: usize,
-    /// How many bytes of its latest values each store keeps in memory. It reads the others from the disk.
+    /// The size of each store's in-memory cache of recent values. Other values are read from disk.
     pub value_cache_bytes: usize,
-    /// The largest size of a namespace's store.
+    /// The maximum size of a namespace's store.
     pub quota_bytes: u64,
-    /// How much the log grows before a checkpoint truncates it.
+    /// The log growth that triggers a checkpoint, which truncates the log.
     pub checkpoint_bytes: u64,
 }
 
-/// What the system must achieve.
+/// The design goals of a system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Goals {
-    /// The longest time until a write is answered, in every region.
+    /// The maximum write latency, from any region.
     pub write_latency: Option<Duration>,
-    /// How many whole regions may fail.
+    /// The number of region failures to tolerate.
     pub regions_lost: usize,
 }
 
@@ -254,7 +254,7 @@ impl Default for Timeouts {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            request_bytes_max: 3 << 19, // 1.5 MiB, as etcd.
+            request_bytes_max: 3 << 19, // 1.5 MiB, as in etcd.
             batch_bytes_max: 1 << 20,
             batches_in_flight_max: concur_server::handle::BATCHES_IN_FLIGHT_MAX,
             pending_commands_max: concur_server::handle::PENDING_COMMANDS_MAX,
@@ -267,14 +267,14 @@ impl Default for Limits {
 }
 
 impl Member {
-    /// A member in no region, of weight 1.
+    /// Creates a member with weight 1 and no region.
     pub fn new(name: impl Into<String>, peer: impl Into<String>, client: impl Into<String>) -> Self {
         Self { name: name.into(), region: String::new(), peer: peer.into(), client: client.into(), weight: 1 }
     }
 }
 
 impl Namespace {
-    /// A namespace in which all members vote, as in the default one.
+    /// Creates a totally ordered namespace in which all members vote.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -287,7 +287,7 @@ impl Namespace {
         }
     }
 
-    /// The level of reads that name none.
+    /// Returns the effective default read level.
     pub fn read_level(&self) -> Freshness {
         self.freshness.unwrap_or(self.reads.into())
     }
@@ -298,47 +298,47 @@ impl System {
         self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).collect()
     }
 
-    /// The members, sorted by name, which numbers them. Without a list, those that would be created, without addresses.
+    /// Returns the members sorted by name, which is replica ID order. If none are listed, returns generated members without addresses.
     pub fn numbered_members(&self) -> Vec<Member> {
         let mut members = self.members.clone();
         if members.is_empty() {
-            // More than any group can have is refused by its number alone.
-            let count = self.quorum_size.min(MADE_MAX);
+            // Validation rejects an excessive `quorum_size` by its value, so there is no need to generate that many.
+            let count = self.quorum_size.min(GENERATED_MEMBERS_MAX);
             members = (1..=count).map(|n| Member::new(format!("n{n}"), "", "")).collect();
         }
-        members.sort_by(|a, b| natural(&a.name).cmp(&natural(&b.name)));
+        members.sort_by(|a, b| natural_sort_key(&a.name).cmp(&natural_sort_key(&b.name)));
         members
     }
 
-    /// The place of a member, or of its region, in `lead`.
-    pub(crate) fn preference(&self, member: &Member) -> Option<usize> {
+    /// Returns the index in `lead` of a member or its region.
+    pub(crate) fn leader_preference(&self, member: &Member) -> Option<usize> {
         self.lead.iter().position(|name| *name == member.name || identity(name) == identity(&member.region))
     }
 
-    /// Whether a region lies in a jurisdiction: by its `[regions]` table if that names one, or else by the [catalog](crate::regions).
+    /// Returns whether a region is in a jurisdiction, according to its `[regions]` table or else the [catalog](crate::regions).
     pub fn is_in_jurisdiction(&self, region: &str, jurisdiction: &str) -> bool {
-        match self.stated_jurisdiction(region) {
+        match self.configured_jurisdiction(region) {
             Some(stated) => stated.eq_ignore_ascii_case(jurisdiction),
             None => regions::find(region).is_some_and(|region| region.is_in(jurisdiction)),
         }
     }
 
-    pub(crate) fn stated_jurisdiction(&self, region: &str) -> Option<&str> {
+    pub(crate) fn configured_jurisdiction(&self, region: &str) -> Option<&str> {
         let spellings = self.regions.iter().filter(|(name, _)| identity(name) == identity(region)).map(|(_, region)| region);
         self.regions.get(region).into_iter().chain(spellings).map(|region| region.jurisdiction.as_str()).find(|stated| !stated.is_empty())
     }
 
     /// Whether the file or the catalog has this region.
-    pub(crate) fn knows_region(&self, region: &str) -> bool {
+    pub(crate) fn is_known_region(&self, region: &str) -> bool {
         self.regions.contains_key(region) || regions::find(region).is_some()
     }
 
-    /// The quorums of the default namespace.
+    /// Returns the quorum system of the default namespace.
     pub fn quorum_system(&self) -> QuorumSystem {
         self.quorums_of(self.decision_making, ReplicaSet::first(self.numbered_members().len().min(concur_core::REPLICAS_MAX)))
     }
 
-    /// The quorums of a namespace.
+    /// Returns the quorum system of a namespace.
     pub fn namespace_quorums(&self, namespace: &Namespace) -> QuorumSystem {
         let members = self.numbered_members();
         let votes = |m: &Member| namespace.members.is_empty() || namespace.members.contains(&m.name);
@@ -362,11 +362,11 @@ impl System {
     }
 }
 
-/// The most members that are made for a system that lists none.
-const MADE_MAX: usize = 100;
+/// The maximum number of members generated for a system that lists none.
+const GENERATED_MEMBERS_MAX: usize = 100;
 
-/// `n2` before `n10`: the name cut into text and the number behind it.
-fn natural(name: &str) -> (&str, u64, &str) {
+/// Splits a name into text and trailing number, so that `n2` sorts before `n10`.
+fn natural_sort_key(name: &str) -> (&str, u64, &str) {
     let text = name.trim_end_matches(|c: char| c.is_ascii_digit());
     (text, name[text.len()..].parse().unwrap_or(0), name)
 }

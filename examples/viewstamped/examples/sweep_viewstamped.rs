@@ -1,4 +1,4 @@
-//! `concur check` for a protocol that is not registered: it sweeps any number of seeds, and ends with a table of what was covered.
+//! `concur check` for an unregistered protocol: sweeps any number of seeds and prints a coverage table.
 //!
 //! ```console
 //! $ cargo run --profile sweep -p concur-example-viewstamped --example sweep_viewstamped -- --replicas 3 --seeds 2000

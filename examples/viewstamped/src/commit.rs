@@ -1,27 +1,29 @@
-//! Commitment: the primary counts acknowledgements, backups learn what is decided, and each replica truncates its log.
+//! Commit: the primary counts acknowledgements, backups learn the commit-number, and each replica compacts its log.
 
 use super::{Message, Role, Viewstamped};
 use concur_core::{Context, Frontier, Instance, LaneId, Phase, ReplicaSet, Value};
 
 impl Viewstamped {
-    /// Decides what a quorum holds durably. Entries of earlier views count like any other: a replica that acknowledges in this view holds
-    /// its whole log, and the next view begins with the best log of a quorum, one of whose replicas is among those that acknowledged.
-    pub(super) fn count(&mut self, cx: &mut Context<Self>) {
+    /// Commits the entries that a quorum holds durably. Entries of earlier views count like any other: a replica that acknowledges in this
+    /// view holds the view's whole log, and the next view starts from the best log of a quorum, which includes one of the acknowledging
+    /// replicas.
+    pub(super) fn advance_commit(&mut self, cx: &mut Context<Self>) {
         let Role::Primary(primary) = &self.role else { return };
-        let holds = |length: u64| primary.those(|peer| peer.acknowledged >= Some(length));
-        let lengths = primary.peers.iter().filter_map(|peer| peer.acknowledged).filter(|&length| length > self.decided);
+        let holds = |length: u64| primary.voters_where(|peer| peer.acknowledged >= Some(length));
+        let lengths = primary.peers.iter().filter_map(|peer| peer.acknowledged).filter(|&length| length > self.committed);
         let Some(length) = lengths.filter(|&length| cx.config.quorums.is_quorum(Phase::Accept, holds(length))).max() else { return };
-        let origins = self.learn(length, cx);
-        // Replicas with waiting clients hear of the commit at once, the others with the next message. A quorum holds the entries durably.
-        let commit = Message::Commit { view: self.view, decided: self.decided };
-        cx.send_after(self.promised, origins.intersection(cx.config.others()), commit);
+        let origins = self.commit_to(length, cx);
+        // Replicas with waiting clients are notified immediately; the others learn from the next message. A quorum holds the entries
+        // durably.
+        let commit = Message::Commit { view: self.view, committed: self.committed };
+        cx.send_after(self.view_ticket, origins.intersection(cx.config.others()), commit);
     }
 
-    /// The first `length` entries are decided: hands them over to be applied. Returns the replicas that they came from.
-    pub(super) fn learn(&mut self, length: u64, cx: &mut Context<Self>) -> ReplicaSet {
+    /// Commits the first `length` entries and delivers them to execution. Returns the replicas that originated them.
+    pub(super) fn commit_to(&mut self, length: u64, cx: &mut Context<Self>) -> ReplicaSet {
         let mut origins = ReplicaSet::EMPTY;
-        for position in self.decided..length {
-            let entry = self.log.get(position).expect("what is decided is in the log");
+        for position in self.committed..length {
+            let entry = self.log.get(position).expect("the log holds the committed entries");
             cx.decide(Instance::slot(position), Value::clone(&entry.value), entry.view);
             if let Some(id) = entry.value.id() {
                 origins.insert(id.origin);
@@ -30,18 +32,18 @@ impl Viewstamped {
                 }
             }
         }
-        self.decided = self.decided.max(length);
+        self.committed = self.committed.max(length);
         self.serve_reads(cx);
         origins
     }
 
-    /// Truncates the log. Entries that are durably applied here stay only for lagging replicas, up to a bound.
-    pub(super) fn forget(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
+    /// Compacts the log, retaining a bounded suffix of durably applied entries for lagging replicas.
+    pub(super) fn compact_log(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
         let floor = match frontier.epoch.cmp(&cx.config.epoch) {
             std::cmp::Ordering::Less => return,
-            std::cmp::Ordering::Equal => frontier.below(LaneId(0)).min(self.decided),
-            std::cmp::Ordering::Greater => self.decided,
+            std::cmp::Ordering::Equal => frontier.below(LaneId(0)).min(self.committed),
+            std::cmp::Ordering::Greater => self.committed,
         };
-        self.log.forget(floor, cx.config.retained_bytes_max);
+        self.log.compact(floor, cx.config.retained_bytes_max);
     }
 }

@@ -1,57 +1,57 @@
-//! A seventh protocol: Viewstamped Replication, in a crate of its own.
+//! Viewstamped Replication, implemented as an external protocol crate.
 //!
-//! This is an example of how a protocol is added to Concur from outside. All of it is in this folder, and no other crate
-//! knows its name. `docs/adding-a-protocol.md` leads through it, and `tests/examination.rs` runs the conformance suite
-//! that every protocol of the registry passes.
+//! This example shows how to add a protocol to Concur from outside. All of it is in this folder, and no other crate refers to it.
+//! `docs/adding-a-protocol.md` walks through it, and `tests/examination.rs` runs the conformance suite that every registered protocol
+//! passes.
 //!
 //! **The paper.** Barbara Liskov and James Cowling, "Viewstamped Replication Revisited", MIT-CSAIL-TR-2012-021, 2012. The paper's
-//! *op-number* is the length of our log. Its *commit-number* is [`Viewstamped::decided`](Viewstamped), a count too; positions start
-//! at 0. Its *state* and *checkpoint* belong to the replica: a protocol asks for them with [`Context::fetch`].
+//! *op-number* is the length of our log. Its *commit-number* is [`Viewstamped::committed`](Viewstamped), also a count; positions start
+//! at 0. Its *state* and *checkpoint* belong to the replica: a protocol requests them with [`Context::fetch`].
 //!
-//! **How it works.** Views are numbered, and everybody can tell a view's primary from its number: the voters take turns. Within
-//! a view every log is a prefix of the primary's. A backup appends what continues its own log and acknowledges a length. What a
-//! quorum holds durably is committed, whatever view it was proposed in (§4.1). A backup that does not hear the primary asks for the
-//! next view. When a quorum asks for it, its members promise to take nothing of earlier views any more and tell the new primary how good their
-//! logs are: first by the last view whose log they held in full, then by length (§4.2). The primary takes the best log of a quorum as its own
-//! and begins the view.
+//! **How it works.** Views are numbered, and the number determines the primary: the voters rotate. Within a view every log is a prefix of
+//! the primary's. A backup appends the entries that extend its log and acknowledges the new length. An entry that a quorum holds durably is
+//! committed, whatever view it was proposed in (§4.1). A backup that stops hearing from the primary requests the next view. Once a quorum
+//! has requested it, its members promise to reject earlier views and report their logs to the new primary. Logs are ranked by last normal
+//! view (the last view whose log the replica held in full), then by length (§4.2). The primary adopts the best log of a quorum and starts
+//! the view.
 //!
-//! **Compared with Raft.** Nobody is elected, and the next primary need not have a good log: it gets one. Entries of
-//! old views are committed by counting. Both are sound because every backup holds the whole log that a view begins with *before* it
-//! acknowledges anything in the view.
+//! **Compared with Raft.** There is no election, and the next primary need not have an up-to-date log: it fetches one. Entries of old views
+//! are committed by counting replicas. Both are safe because every backup holds the view's whole initial log *before* it acknowledges
+//! anything in that view.
 //!
-//! - `normal`: what a primary proposes and backups append.
-//! - `commit`: counting, learning what is committed, truncating.
-//! - `view_change`: requests for a view, promises, choosing a log, handing over.
-//! - `transfer`: getting a log or a snapshot from a replica that has it.
-//! - `read`: which frontier makes a read linearizable.
-//! - `restart`: starting from records.
+//! - `normal_operation`: proposals at the primary and appends at the backups.
+//! - `commit`: counting acknowledgements, learning the commit-number, compaction.
+//! - `view_change`: view requests, promises, choosing a log, leadership transfer.
+//! - `state_transfer`: fetching a log or a snapshot from another replica.
+//! - `quorum_read`: the frontier that makes a read linearizable.
+//! - `restart`: recovery from records.
 //!
-//! Where it departs from the paper, and why that is sound:
+//! Departures from the paper, and why they are safe:
 //!
-//! - Promises and logs are durable before they count, so a replica that crashed looks like one that was slow. There is no recovery
-//!   protocol (§4.3) and no nonce. But a primary sends entries while its own disk syncs, so after a crash it may have sent what it
-//!   no longer has: a replica that restarts never leads the view that it is in.
-//! - `StartViewChange` binds nobody; the promise is `DoViewChange`. So an isolated replica may ask for views for ever and disturbs nobody. In the
-//!   paper too, the choice of a log rests on the second message.
-//! - Logs do not travel inside `DoViewChange` and `StartView`. A replica that lacks entries asks for them (`GetState`, §5.2), in parts that
-//!   fit a message. Entries carry the view that they were proposed in, so a [`Point`] says up to where two logs are equal.
+//! - Promises and logs are durable before they count, so a crashed replica looks like a slow one. There is no recovery protocol (§4.3) and
+//!   no nonce. But a primary sends entries in parallel with its own fsync, so after a crash it may have sent entries that it no longer has:
+//!   a restarted replica never leads its current view.
+//! - `StartViewChange` is not binding; the promise is `DoViewChange`. So an isolated replica may request views indefinitely without
+//!   disrupting the group. In the paper too, the choice of a log rests on the second message.
+//! - Logs are not carried in `DoViewChange` and `StartView`. A replica that lacks entries requests them (`GetState`, §5.2), in parts that
+//!   fit in a message. Entries carry the view in which they were proposed, so a [`LogPosition`] identifies a common prefix of two logs.
 //!
-//! What is not here: reconfiguration (§7; epochs replace it), leases and so reads at the primary alone (§6.3; reads ask a
-//! quorum), batching (§6.2; the replica does it), witnesses (§6.1). A view passes to the next replica in turn even if that is down, which
-//! costs one more timeout.
+//! Out of scope: reconfiguration (§7; epochs replace it), leases and hence reads at the primary alone (§6.3; reads query a quorum),
+//! batching (§6.2; the replica does it) and witnesses (§6.1). A view passes to the next replica in rotation even if that replica is down,
+//! which costs one more timeout.
 
 mod commit;
 mod log;
 mod messages;
-mod normal;
-mod read;
+mod normal_operation;
+mod quorum_read;
 mod restart;
-mod transfer;
+mod state_transfer;
 mod view_change;
 
-pub use messages::{Entry, Message, Point, Record, Timer, View};
+pub use messages::{Entry, LogPosition, Message, Record, Timer, View};
 
-use crate::normal::Peer;
+use crate::normal_operation::Peer;
 use concur_core::{
     BatchId, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReadId, ReplicaId, ReplicaSet,
     Ticket, Time, Traits,
@@ -60,127 +60,127 @@ use log::Log;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// One replica's vote in Viewstamped Replication.
+/// A Viewstamped Replication voter in one epoch.
 ///
-/// The core is plain data: it can be cloned, hashed and compared with what a paper's figure shows.
+/// The state is plain data: it can be cloned, hashed and compared with the figures in the paper.
 #[derive(Debug, Clone, Hash)]
 pub struct Viewstamped {
-    /// The view promised to: the paper's view-number. It never falls, and is durable before anybody hears of it.
+    /// The promised view: the paper's view-number. It never decreases, and is durable before it is sent.
     view: View,
     /// The ticket of the record that holds the promise.
-    promised: Ticket,
+    view_ticket: Ticket,
     /// The primary of that view; `None` in view 0.
-    turn: Option<ReplicaId>,
-    /// The last view whose log was held in full.
-    normal: View,
+    primary: Option<ReplicaId>,
+    /// The last view whose log this replica held in full.
+    last_normal_view: View,
     log: Log,
     /// Entries of this view's primary that arrived out of order, by position.
-    early: BTreeMap<u64, Entry>,
-    /// How many instances are known to be decided, from the first on. At least the log's base.
-    decided: u64,
-    /// The applied state does not reach the log's base, so this replica must fetch a snapshot.
-    lacking: bool,
+    out_of_order: BTreeMap<u64, Entry>,
+    /// The number of entries known to be committed. At least the log's base.
+    committed: u64,
+    /// Whether the applied state ends before the log's base, so that a snapshot is needed.
+    needs_snapshot: bool,
     role: Role,
-    /// When the primary was heard last, or the wait began.
-    heard: Time,
-    /// The election timeout, counted from `heard`.
-    patience: Duration,
-    /// The connection to the primary was lost after it was heard last.
+    /// The time of the last message from the primary, or the start of the wait.
+    last_contact: Time,
+    /// The election timeout, counted from `last_contact`.
+    election_timeout: Duration,
+    /// Whether the connection to the primary went down after `last_contact`.
     down: bool,
-    /// The view that each replica, this one included, asks for while it does not hear the primary.
-    wishes: BTreeMap<ReplicaId, View>,
-    reads: BTreeMap<ReadId, Asked>,
+    /// The view requested by each replica that suspects the primary, including this one.
+    view_requests: BTreeMap<ReplicaId, View>,
+    reads: BTreeMap<ReadId, PendingRead>,
 }
 
-/// What a replica is in its view: the paper's status, and whether it is the primary.
+/// A replica's role in its view: the paper's status, and whether it is the primary.
 #[derive(Debug, Clone, Hash)]
 enum Role {
-    /// It has promised, and does not hold the view's log yet.
+    /// Has promised the view but does not hold its log yet.
     Waiting(Waiting),
-    /// It follows the primary.
+    /// Follows the primary.
     Backup,
-    /// It is the primary, and the view has begun.
+    /// Is the primary of a view that has started.
     Primary(Box<Primary>),
 }
 
-/// Waits for its view's log.
+/// The state of a replica that is waiting for its view's log.
 #[derive(Debug, Clone, Hash, Default)]
 struct Waiting {
     /// The reports that the view's future primary has received, its own included. Empty at other replicas.
-    reports: BTreeMap<ReplicaId, Report>,
+    reports: BTreeMap<ReplicaId, LogSummary>,
     /// The log transfer in progress, once its source is known.
-    gather: Option<Gather>,
+    transfer: Option<LogTransfer>,
 }
 
-/// What a primary knows besides its log.
+/// The primary's state besides its log.
 #[derive(Debug, Clone, Hash)]
 struct Primary {
     /// The length of the log when the view began. A voter that acknowledges less has not joined the view.
-    started: u64,
-    /// What is known of each voter, this replica too.
+    start_length: u64,
+    /// The progress of each voter, including this replica.
     peers: Vec<Peer>,
-    /// The names of the undecided values in the log.
+    /// The ids of the uncommitted values in the log.
     proposed: BTreeSet<BatchId>,
 }
 
 impl Primary {
-    /// Nobody has joined yet.
-    fn new(started: u64, voters: ReplicaSet, proposed: BTreeSet<BatchId>, now: Time) -> Self {
-        let peer = |id| Peer { id, acknowledged: None, next: started, heard: now, progressed: now };
-        Self { started, peers: voters.iter().map(peer).collect(), proposed }
+    /// The state at the start of a view, before any voter has joined.
+    fn new(start_length: u64, voters: ReplicaSet, proposed: BTreeSet<BatchId>, now: Time) -> Self {
+        let peer = |id| Peer { id, acknowledged: None, next: start_length, last_contact: now, last_progress: now };
+        Self { start_length, peers: voters.iter().map(peer).collect(), proposed }
     }
 
     fn peer(&mut self, id: ReplicaId) -> Option<&mut Peer> {
         self.peers.iter_mut().find(|peer| peer.id == id)
     }
 
-    /// The voters of which `is` holds.
-    fn those(&self, is: impl Fn(&Peer) -> bool) -> ReplicaSet {
-        self.peers.iter().filter(|peer| is(peer)).map(|peer| peer.id).collect()
+    /// The voters whose progress satisfies `predicate`.
+    fn voters_where(&self, predicate: impl Fn(&Peer) -> bool) -> ReplicaSet {
+        self.peers.iter().filter(|peer| predicate(peer)).map(|peer| peer.id).collect()
     }
 }
 
-/// A read that waits.
+/// A read that is waiting for a quorum or for its entries to commit.
 #[derive(Debug, Clone, Hash)]
-struct Asked {
-    /// Who answered.
-    answered: ReplicaSet,
-    /// The longest log of theirs, and of this replica.
+struct PendingRead {
+    /// The voters that have responded.
+    responders: ReplicaSet,
+    /// The longest log among them, including this replica's.
     length: u64,
-    /// When it came.
+    /// When the read arrived.
     since: Time,
 }
 
 /// A log transfer in progress.
 #[derive(Debug, Clone, Hash)]
-struct Gather {
+struct LogTransfer {
     from: ReplicaId,
-    /// The end of what both logs have; `None` before the first part names it.
-    prior: Option<Point>,
-    /// What follows it.
+    /// The end of the prefix common to both logs; `None` until the first part arrives.
+    prev: Option<LogPosition>,
+    /// The entries received after that prefix.
     entries: Vec<Entry>,
-    /// How many are decided, as the source says.
-    decided: u64,
+    /// The number of committed entries, according to the source.
+    committed: u64,
 }
 
-impl Gather {
+impl LogTransfer {
     fn new(from: ReplicaId) -> Self {
-        Self { from, prior: None, entries: Vec::new(), decided: 0 }
+        Self { from, prev: None, entries: Vec::new(), committed: 0 }
     }
 
-    /// The end of what is here already.
-    fn end(&self) -> Option<Point> {
-        let prior = self.prior?;
-        let view = self.entries.last().map_or(prior.view, |entry| entry.view);
-        Some(Point { view, length: prior.length + self.entries.len() as u64 })
+    /// The end of the entries received so far.
+    fn end(&self) -> Option<LogPosition> {
+        let prev = self.prev?;
+        let view = self.entries.last().map_or(prev.view, |entry| entry.view);
+        Some(LogPosition { view, length: prev.length + self.entries.len() as u64 })
     }
 }
 
-/// How good a log is: later views first, then longer logs.
+/// Ranks a log: by last normal view, then by length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Report {
+struct LogSummary {
     /// The last view whose log was held in full.
-    normal: View,
+    last_normal_view: View,
     length: u64,
 }
 
@@ -201,31 +201,42 @@ impl Protocol for Viewstamped {
         one_ballot: true,
         delay: Delay::Leader,
         delays: "2 at the primary, 4 elsewhere",
-        quorums: "a majority changes the view and a majority appends; other sizes and weights where the two always share a voter",
-        reads: "strong, by asking a quorum how long its logs are",
+        quorums: "a majority changes the view and a majority appends; other sizes and weights if the two always intersect",
+        reads: "strong, by querying a quorum for its log lengths",
         choose: "to see how a protocol is added; elections that cannot be split between candidates",
-        avoid: "replicas that are down for long: views pass through their turns",
-        transitions: &[SUSPECTED, PROMISED, BEST_LOG_TAKEN, STARTED, JOINED, SUFFIX_CUT, STATE_TAKEN, READ, HANDED_OVER, STEPPED_DOWN],
+        avoid: "replicas are down for long periods: views still rotate through them",
+        transitions: &[
+            SUSPECTED,
+            PROMISED,
+            BEST_LOG_FETCHED,
+            STARTED,
+            JOINED,
+            SUFFIX_TRUNCATED,
+            LOG_REPLACED,
+            QUORUM_READ,
+            TRANSFERRED,
+            STEPPED_DOWN,
+        ],
     };
 
     fn recover(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
         Self::start(boot, cx)
     }
 
-    /// The single entry point. Each arm is one call, so that this is the table of contents.
+    /// The single entry point. Each arm is one call, so the `match` serves as a table of contents.
     fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>) {
         match input {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
-            Input::Expired(Timer::Patience) => self.lose_patience(cx),
-            Input::Expired(Timer::Pulse) => self.pulse(cx),
+            Input::Expired(Timer::Election) => self.handle_election_timeout(cx),
+            Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Wanted(instance) => self.fetch_if_lost(instance, cx),
-            Input::Installed(mark) => self.installed(&mark, cx),
-            Input::Floor(frontier) => self.forget(&frontier, cx),
-            Input::Peer(id, Health::Up) => self.peer_up(id, cx),
-            Input::Peer(id, Health::Down) => self.peer_down(id, cx),
-            Input::Leave => self.leave(cx),
+            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
+            Input::Floor(frontier) => self.compact_log(&frontier, cx),
+            Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
+            Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
+            Input::Leave => self.handle_leave(cx),
         }
     }
 
@@ -236,20 +247,20 @@ impl Protocol for Viewstamped {
     fn inspect(&self) -> Inspection {
         let (role, leader) = match &self.role {
             Role::Waiting(_) => ("candidate", None),
-            Role::Backup => ("follower", self.turn),
-            Role::Primary(_) => ("leader", self.turn),
+            Role::Backup => ("follower", self.primary),
+            Role::Primary(_) => ("leader", self.primary),
         };
         let details = vec![
             ("length", self.log.length().to_string()),
-            ("decided", self.decided.to_string()),
+            ("decided", self.committed.to_string()),
             ("base", self.log.base().to_string()),
-            ("normal", self.normal.0.to_string()),
+            ("normal", self.last_normal_view.0.to_string()),
         ];
         Inspection {
             role,
             ballot: self.view.0,
             leader,
-            undecided: self.log.length() - self.decided,
+            undecided: self.log.length() - self.committed,
             retained: self.log.length() - self.log.base(),
             retained_bytes: self.log.bytes(),
             details,
@@ -259,50 +270,54 @@ impl Protocol for Viewstamped {
 
 const SUSPECTED: &str = "primary suspected";
 const PROMISED: &str = "promised to a later view";
-const BEST_LOG_TAKEN: &str = "best log taken from another";
+const BEST_LOG_FETCHED: &str = "best log fetched from a peer";
 const STARTED: &str = "view started";
 const JOINED: &str = "view joined";
-const SUFFIX_CUT: &str = "suffix given up";
-const STATE_TAKEN: &str = "log replaced by state";
-const READ: &str = "read served by a quorum";
-const HANDED_OVER: &str = "primary handed over";
+const SUFFIX_TRUNCATED: &str = "uncommitted suffix truncated";
+const LOG_REPLACED: &str = "log replaced by a snapshot";
+const QUORUM_READ: &str = "read served by a quorum";
+const TRANSFERRED: &str = "primary role transferred";
 const STEPPED_DOWN: &str = "primary without a quorum";
 
 impl Viewstamped {
-    /// Takes a message from another voter, or from itself.
+    /// Dispatches a message from another voter or from this replica itself.
     fn receive(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
         let voters = cx.config.voters();
         if !voters.contains(from) || !voters.contains(cx.config.me) {
             return;
         }
         match message {
-            // These belong to no view, or to one that nobody has entered yet.
-            Message::Read { id } => self.asked_to_read(from, id, cx),
-            Message::Length { id, length } => self.told_length(from, id, length, cx),
-            Message::StartViewChange { view } => self.wished(from, view, cx),
+            // These belong to no view, or to one that no replica has entered yet.
+            Message::ReadRequest { id } => self.handle_read_request(from, id, cx),
+            Message::ReadResponse { id, length } => self.handle_read_response(from, id, length, cx),
+            Message::StartViewChange { view } => self.handle_start_view_change(from, view, cx),
             message => self.receive_in_view(from, message, cx),
         }
     }
 
-    /// Handles a message of a view. Answers one of an earlier view with `Newer`, and promises to a later view first.
+    /// Handles a message that belongs to a view. Responds to an earlier view with `StaleView`, and promises a later view first.
     fn receive_in_view(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
         let Some(view) = message.view() else { return };
         if view < self.view {
-            return cx.send(ReplicaSet::one(from), Message::Newer { view: self.view });
+            return cx.send(ReplicaSet::one(from), Message::StaleView { view: self.view });
         }
         if view > self.view {
-            self.promise(view, cx);
+            self.promise_view(view, cx);
         }
-        let by_primary = self.turn == Some(from);
+        let from_primary = self.primary == Some(from);
         match message {
-            Message::DoViewChange { normal, length, .. } => self.reported(from, Report { normal, length }, cx),
-            Message::GetState { end, decided, .. } => self.asked_for_state(from, end, decided, cx),
-            Message::NewState { prior, entries, until, decided, .. } => self.new_state(from, prior, entries, until, decided, cx),
-            Message::StartView { .. } if by_primary => self.heard_primary(0, cx),
-            Message::Prepare { at, entries, decided, .. } if by_primary => self.prepare(at, entries, decided, cx),
-            Message::Commit { decided, .. } if by_primary => self.heard_primary(decided, cx),
-            Message::PrepareOk { length, .. } => self.prepared(from, length, cx),
-            Message::Behind { base, .. } => self.behind(from, base, cx),
+            Message::DoViewChange { last_normal_view, length, .. } => {
+                self.handle_do_view_change(from, LogSummary { last_normal_view, length }, cx)
+            }
+            Message::GetState { end, committed, .. } => self.handle_get_state(from, end, committed, cx),
+            Message::NewState { prev, entries, start_length, committed, .. } => {
+                self.handle_new_state(from, prev, entries, start_length, committed, cx)
+            }
+            Message::StartView { .. } if from_primary => self.handle_commit(0, cx),
+            Message::Prepare { at, entries, committed, .. } if from_primary => self.handle_prepare(at, entries, committed, cx),
+            Message::Commit { committed, .. } if from_primary => self.handle_commit(committed, cx),
+            Message::PrepareOk { length, .. } => self.handle_prepare_ok(from, length, cx),
+            Message::SnapshotRequired { base, .. } => self.handle_snapshot_required(from, base, cx),
             _ => {}
         }
     }

@@ -1,136 +1,136 @@
-//! What replicas send each other, what they persist, and what they wait for.
+//! Viewstamped Replication's messages, records and timers.
 //!
-//! The names of messages are the paper's. Nothing is derived: [`wire_enum!`] lists tags and fields, and that list is the format.
+//! Message names follow the paper. The encoding is not derived: [`wire_enum!`] lists the tags and fields, and that list is the wire format.
 
 use concur_core::{Malformed, Order, ReadId, Reader, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
 use std::sync::Arc;
 
-/// A view: a time in which one replica, known to everybody by the view's number, orders what is proposed. Nobody is the primary of
-/// view 0, in which every group begins.
+/// A view: a period in which one replica, determined by the view number, orders proposals. View 0, in which every group starts, has no
+/// primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct View(pub u64);
 
 impl View {
-    /// The view after this one. Numbers come from messages too, so that this must not overflow.
+    /// The next view. Saturates, because view numbers also come from messages.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
 
-/// The order of a decided slot is the view in which it was first proposed. Applying does not need it. It comes back in the mark of a peer's
-/// snapshot, where it says which log the snapshot replaces.
+/// The order of a committed slot is the view in which it was first proposed. Applying does not need it, but it is returned in the mark of a
+/// peer's snapshot, where it identifies the log that the snapshot replaces.
 impl Order for View {}
 
 /// One entry of a log. The value is shared, so that the log, the record and the messages hold one copy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// The view whose primary put it there first.
+    /// The view whose primary first appended the entry.
     pub view: View,
     /// The value.
     pub value: Arc<Value>,
 }
 
-/// A prefix of a log: its length, and the view of its last entry. Two logs that both have a point are equal up to it, since the primary of
-/// a view puts one entry at a position, and its log below that position never changes.
+/// Identifies a log prefix by its length and the view of its last entry. Two logs that contain the same position are identical up to it,
+/// because a view's primary appends one entry per position and never changes its log below that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Point {
+pub struct LogPosition {
     /// The view of the last entry; 0 if there is none.
     pub view: View,
-    /// How many entries: the paper's op-number.
+    /// The number of entries: the paper's op-number.
     pub length: u64,
 }
 
-/// What replicas send each other. The sender of a message that names a view has promised to that view, except for `StartViewChange`.
+/// The messages between replicas. The sender of a message that carries a view has promised that view, except for `StartViewChange`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// I do not hear the primary, and ask for this view. Binds nobody.
+    /// The sender suspects the primary and requests this view. The request is not binding.
     StartViewChange {
         /// The requested view.
         view: View,
     },
-    /// I have left all earlier views. To the primary of the view.
+    /// Sent to the view's primary: the sender has left all earlier views.
     DoViewChange {
         /// The view.
         view: View,
-        /// The last view whose log I held in full: the paper's v'.
-        normal: View,
-        /// How long my log is.
+        /// The last view whose log the sender held in full: the paper's v'.
+        last_normal_view: View,
+        /// The length of the sender's log.
         length: u64,
     },
-    /// Send me what I lack of your log.
+    /// Requests the entries of the receiver's log that the sender lacks.
     GetState {
         /// The view.
         view: View,
-        /// The end of what I have.
-        end: Point,
-        /// The end of what I know to be decided, should your log not have the other point.
-        decided: Point,
+        /// The end of the entries that the sender has.
+        end: LogPosition,
+        /// The end of the sender's committed prefix, used if the receiver's log does not contain `end`.
+        committed: LogPosition,
     },
-    /// A part of my log.
+    /// The response to `GetState`: a part of the sender's log.
     NewState {
         /// The view.
         view: View,
         /// The prefix that the entries follow.
-        prior: Point,
-        /// The part.
+        prev: LogPosition,
+        /// The entries.
         entries: Vec<Entry>,
-        /// The length of the log that the view begins with.
-        until: u64,
-        /// How many entries are decided.
-        decided: u64,
+        /// The length of the log at the start of the view.
+        start_length: u64,
+        /// The number of committed entries.
+        committed: u64,
     },
-    /// The view has begun: get its log, if you lack it.
+    /// The view has started; a receiver that lacks its log must fetch it.
     StartView {
         /// The view.
         view: View,
     },
-    /// Append these entries. Within a view no log conflicts with the primary's, so a position is enough.
+    /// Appends entries at a backup. Within a view no log conflicts with the primary's, so a position is enough.
     Prepare {
         /// The view.
         view: View,
-        /// The position of the first.
+        /// The position of the first entry.
         at: u64,
         /// The entries.
         entries: Vec<Entry>,
-        /// How many entries are decided: the paper's commit-number.
-        decided: u64,
+        /// The number of committed entries: the paper's commit-number.
+        committed: u64,
     },
-    /// My log is the primary's up to this length, durably.
+    /// The sender's log durably matches the primary's up to `length`.
     PrepareOk {
         /// The view.
         view: View,
-        /// How long it is.
+        /// The length of the sender's log.
         length: u64,
     },
     /// The primary's heartbeat, with its commit-number.
     Commit {
         /// The view.
         view: View,
-        /// How many entries are decided.
-        decided: u64,
+        /// The number of committed entries.
+        committed: u64,
     },
-    /// I have truncated what you lack: fetch my snapshot.
-    Behind {
+    /// The sender has compacted the entries that the receiver lacks, so the receiver must fetch a snapshot.
+    SnapshotRequired {
         /// The view.
         view: View,
         /// The snapshot covers at least this many entries.
         base: u64,
     },
-    /// The view that you speak of is over.
-    Newer {
-        /// The view now.
+    /// The receiver's view is stale.
+    StaleView {
+        /// The sender's current view.
         view: View,
     },
-    /// How long is your log? A read waits for the answers of a quorum.
-    Read {
-        /// The read's name at the replica that asks.
+    /// Requests the length of the receiver's log. A read waits for a quorum of responses.
+    ReadRequest {
+        /// The requester's id for the read.
         id: ReadId,
     },
-    /// The answer to it.
-    Length {
-        /// The read's name.
+    /// The response to `ReadRequest`.
+    ReadResponse {
+        /// The requester's id for the read.
         id: ReadId,
-        /// How long the log is.
+        /// The length of the sender's log.
         length: u64,
     },
 }
@@ -139,30 +139,30 @@ impl Message {
     /// The view that the message was sent in, if it belongs to one.
     pub fn view(&self) -> Option<View> {
         match *self {
-            Self::StartViewChange { .. } | Self::Read { .. } | Self::Length { .. } => None,
+            Self::StartViewChange { .. } | Self::ReadRequest { .. } | Self::ReadResponse { .. } => None,
             Self::DoViewChange { view, .. } | Self::GetState { view, .. } | Self::NewState { view, .. } => Some(view),
             Self::StartView { view } | Self::Prepare { view, .. } | Self::PrepareOk { view, .. } => Some(view),
-            Self::Commit { view, .. } | Self::Behind { view, .. } | Self::Newer { view } => Some(view),
+            Self::Commit { view, .. } | Self::SnapshotRequired { view, .. } | Self::StaleView { view } => Some(view),
         }
     }
 }
 
-/// Everything but bulk travels in a lane of its own.
+/// Control messages are urgent, so that they do not queue behind bulk data.
 impl Urgent for Message {
     fn urgent(&self) -> bool {
         match self {
-            Self::StartViewChange { .. } | Self::DoViewChange { .. } | Self::StartView { .. } | Self::Newer { .. } => true,
+            Self::StartViewChange { .. } | Self::DoViewChange { .. } | Self::StartView { .. } | Self::StaleView { .. } => true,
             Self::Commit { .. } => true,
             Self::GetState { .. } | Self::NewState { .. } | Self::Prepare { .. } | Self::PrepareOk { .. } => false,
-            Self::Behind { .. } | Self::Read { .. } | Self::Length { .. } => false,
+            Self::SnapshotRequired { .. } | Self::ReadRequest { .. } | Self::ReadResponse { .. } => false,
         }
     }
 }
 
-/// What must survive a crash.
+/// The records that survive a crash.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Record {
-    /// A promise to accept nothing of an earlier view.
+    /// A promise to reject all earlier views.
     View {
         /// The view.
         view: View,
@@ -171,32 +171,32 @@ pub enum Record {
     Start {
         /// The view.
         view: View,
-        /// The position of the first.
+        /// The position of the first entry.
         at: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// The log goes on with these entries.
+    /// These entries are appended to the log.
     Append {
-        /// The position of the first.
+        /// The position of the first entry.
         at: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// The log begins here and is empty: applied state stands for everything before.
+    /// The log is reset to this position; the applied state replaces all earlier entries.
     Base {
-        /// What the state covers.
-        point: Point,
+        /// The prefix covered by the applied state.
+        position: LogPosition,
     },
 }
 
 /// The timers of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The election timeout: the primary was silent for too long, or a view did not begin.
-    Patience,
+    /// The election timeout: the primary was silent for too long, or a view did not start.
+    Election,
     /// The heartbeat interval: the primary sends a heartbeat, and every replica retries unanswered requests.
-    Pulse,
+    Heartbeat,
 }
 
 impl Wire for Entry {
@@ -210,24 +210,24 @@ impl Wire for Entry {
 }
 
 wire_newtype!(View);
-wire_struct!(Point { view, length });
+wire_struct!(LogPosition { view, length });
 wire_enum!(Message {
     0 => StartViewChange { view },
-    1 => DoViewChange { view, normal, length },
-    2 => GetState { view, end, decided },
-    3 => NewState { view, prior, entries, until, decided },
+    1 => DoViewChange { view, last_normal_view, length },
+    2 => GetState { view, end, committed },
+    3 => NewState { view, prev, entries, start_length, committed },
     4 => StartView { view },
-    5 => Prepare { view, at, entries, decided },
+    5 => Prepare { view, at, entries, committed },
     6 => PrepareOk { view, length },
-    7 => Commit { view, decided },
-    8 => Behind { view, base },
-    9 => Newer { view },
-    10 => Read { id },
-    11 => Length { id, length },
+    7 => Commit { view, committed },
+    8 => SnapshotRequired { view, base },
+    9 => StaleView { view },
+    10 => ReadRequest { id },
+    11 => ReadResponse { id, length },
 });
 wire_enum!(Record {
     0 => View { view },
     1 => Start { view, at, entries },
     2 => Append { at, entries },
-    3 => Base { point },
+    3 => Base { position },
 });

@@ -1,50 +1,50 @@
-//! Restarting from records, and the records that a checkpoint must keep.
+//! Restart: replaying records, and producing the records of a checkpoint.
 
 use super::{
-    Entry, Point, Record, Role, Timer, View, Viewstamped, Waiting,
+    Entry, LogPosition, Record, Role, Timer, View, Viewstamped, Waiting,
     log::Log,
-    transfer::point_of,
-    view_change::{draw, draw_patience},
+    state_transfer::applied_position,
+    view_change::{random_duration, random_election_timeout},
 };
 use concur_core::{Boot, Context, Corrupt, Mark, Phase, ReplicaId, Ticket, Time};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// About how many bytes of values one record of a checkpoint carries.
+/// The approximate maximum size of the values in one checkpoint record.
 const RECORD_BYTES_MAX: usize = 1 << 20;
 
 impl Viewstamped {
-    /// Starts from what was persisted. Nothing is known to be decided beyond the mark before a primary says so.
+    /// Rebuilds the replica from its records. No entry beyond the mark counts as committed until a primary announces it.
     pub(super) fn start(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
         if let Some((a, b)) = cx.config.quorums.disjoint(Phase::Prepare, Phase::Accept) {
-            return Err(Corrupt::new(format!("quorums {a:?} that change a view and {b:?} that append do not meet")));
+            return Err(Corrupt::new(format!("the quorums {a:?} (view change) and {b:?} (append) share no voter")));
         }
         let mut this = Self {
             view: View(0),
-            promised: Ticket(0),
-            turn: None,
-            normal: View(0),
+            view_ticket: Ticket(0),
+            primary: None,
+            last_normal_view: View(0),
             log: Log::default(),
-            early: BTreeMap::new(),
-            decided: 0,
-            lacking: false,
+            out_of_order: BTreeMap::new(),
+            committed: 0,
+            needs_snapshot: false,
             role: Role::Waiting(Waiting::default()),
-            heard: Time(0),
-            patience: Duration::ZERO,
+            last_contact: Time(0),
+            election_timeout: Duration::ZERO,
             down: false,
-            wishes: BTreeMap::new(),
+            view_requests: BTreeMap::new(),
             reads: BTreeMap::new(),
         };
         let empty = boot.records.is_empty();
         for record in boot.records {
             this.replay(record)?;
         }
-        this.enter(this.view, Ticket(0), cx);
-        this.decided = this.log.base();
-        this.meet(&boot.mark, cx)?;
+        this.set_view(this.view, Ticket(0), cx);
+        this.committed = this.log.base();
+        this.reconcile_with_applied(&boot.mark, cx)?;
         if cx.config.voters().contains(cx.config.me) {
-            this.begin(boot.first.filter(|_| empty), boot.fresh, cx);
+            this.choose_initial_role(boot.first.filter(|_| empty), boot.fresh, cx);
         }
         Ok(this)
     }
@@ -54,17 +54,17 @@ impl Viewstamped {
             Record::View { view } => self.replay_view(view)?,
             Record::Start { view, at, entries } => {
                 self.replay_view(view)?;
-                self.normal = view;
+                self.last_normal_view = view;
                 self.replay_entries(at, entries)?;
             }
             Record::Append { at, .. } if at != self.log.length() => {
-                return Err(Corrupt::new(format!("an append at {at} to a log of {}", self.log.length())));
+                return Err(Corrupt::new(format!("an append at {at} does not match the log's length {}", self.log.length())));
             }
             Record::Append { at, entries } => self.replay_entries(at, entries)?,
-            Record::Base { point } if point.length < self.log.base() => {
-                return Err(Corrupt::new(format!("a base {point:?} after base {}", self.log.base())));
+            Record::Base { position } if position.length < self.log.base() => {
+                return Err(Corrupt::new(format!("a base {position:?} after base {}", self.log.base())));
             }
-            Record::Base { point } => self.log.reset(point),
+            Record::Base { position } => self.log.reset(position),
         }
         Ok(())
     }
@@ -92,73 +92,73 @@ impl Viewstamped {
         Ok(())
     }
 
-    /// Brings the log and the applied state together. The state may be ahead of the log, which then begins there; or behind what the log
-    /// keeps, and then the replica fetches a snapshot.
-    fn meet(&mut self, mark: &Mark<View>, cx: &mut Context<Self>) -> Result<(), Corrupt> {
-        let executed = match mark.frontier.epoch.cmp(&cx.config.epoch) {
-            Ordering::Less => Point::default(),
-            Ordering::Equal => point_of(mark).ok_or_else(|| Corrupt::new("the executed state names no view"))?,
+    /// Reconciles the log with the applied state. If the state is ahead of the log, the log restarts there. If the state ends before the
+    /// log's base, the replica fetches a snapshot.
+    fn reconcile_with_applied(&mut self, mark: &Mark<View>, cx: &mut Context<Self>) -> Result<(), Corrupt> {
+        let applied = match mark.frontier.epoch.cmp(&cx.config.epoch) {
+            Ordering::Less => LogPosition::default(),
+            Ordering::Equal => applied_position(mark).ok_or_else(|| Corrupt::new("the applied state has no view"))?,
             Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
-        if executed.length == self.log.base() && executed != self.log.base_point() {
-            return Err(Corrupt::new(format!("the state at {executed:?} contradicts the log's base {:?}", self.log.base_point())));
+        if applied.length == self.log.base() && applied != self.log.base_position() {
+            return Err(Corrupt::new(format!("the state at {applied:?} contradicts the log's base {:?}", self.log.base_position())));
         }
-        self.lacking = executed.length < self.log.base();
-        self.adopt(executed, cx);
-        if executed.view > self.view {
-            let promised = cx.persist(Record::View { view: executed.view });
-            self.enter(executed.view, promised, cx);
+        self.needs_snapshot = applied.length < self.log.base();
+        self.advance_to_applied(applied, cx);
+        if applied.view > self.view {
+            let promised = cx.persist(Record::View { view: applied.view });
+            self.set_view(applied.view, promised, cx);
         }
         Ok(())
     }
 
     /// Chooses a starting voter's role: backup if it holds its view's log, waiting otherwise.
-    fn begin(&mut self, first: Option<ReplicaId>, fresh: bool, cx: &mut Context<Self>) {
-        cx.arm(Timer::Pulse, cx.config.heartbeat);
+    fn choose_initial_role(&mut self, first: Option<ReplicaId>, fresh: bool, cx: &mut Context<Self>) {
+        cx.arm(Timer::Heartbeat, cx.config.heartbeat);
         match first.and_then(|first| first_view(first, cx)) {
-            Some(view) if self.view == View(0) => return self.begin_promised(view, fresh, cx),
+            Some(view) if self.view == View(0) => return self.enter_epoch(view, fresh, cx),
             _ => {}
         }
-        if self.turn == Some(cx.config.me) {
-            // As its primary it may have sent what it no longer has.
-            return self.promise(self.view.next(), cx);
+        if self.primary == Some(cx.config.me) {
+            // As the view's primary it may have sent entries that it no longer has.
+            return self.promise_view(self.view.next(), cx);
         }
-        if self.normal == self.view && self.view > View(0) {
+        if self.last_normal_view == self.view && self.view > View(0) {
             self.role = Role::Backup;
         }
         // In view 0 there is no primary to wait for.
-        let patience = if self.view == View(0) { draw(cx, cx.config.election) } else { draw_patience(cx) };
-        self.wait(patience, cx);
-        self.wait_on(cx);
+        let timeout = if self.view == View(0) { random_duration(cx, cx.config.election) } else { random_election_timeout(cx) };
+        self.reset_election_timer(timeout, cx);
+        self.retransmit_view_change(cx);
     }
 
-    /// Everybody enters the epoch promised to the view of its first primary. Nothing older can have been accepted, so that it begins
-    /// at once; but only in the run of the process that entered, since a later run may have forgotten what it sent.
-    fn begin_promised(&mut self, view: View, fresh: bool, cx: &mut Context<Self>) {
+    /// Enters an epoch by promising the view of its first primary, as every voter does. Nothing older can have been accepted, so the view
+    /// starts immediately; but its primary leads only until its process restarts, because afterwards it cannot know what it sent.
+    fn enter_epoch(&mut self, view: View, fresh: bool, cx: &mut Context<Self>) {
         let promised = cx.persist(Record::Start { view, at: self.log.length(), entries: Vec::new() });
-        self.enter(view, promised, cx);
-        self.normal = view;
-        match self.turn == Some(cx.config.me) {
-            true if fresh && self.log.length() == 0 => self.lead(cx),
-            true => self.promise(self.view.next(), cx),
+        self.set_view(view, promised, cx);
+        self.last_normal_view = view;
+        match self.primary == Some(cx.config.me) {
+            true if fresh && self.log.length() == 0 => self.become_primary(cx),
+            true => self.promise_view(self.view.next(), cx),
             false => {
                 self.role = Role::Backup;
-                let patience = draw_patience(cx);
-                self.wait(patience, cx);
+                let timeout = random_election_timeout(cx);
+                self.reset_election_timer(timeout, cx);
             }
         }
     }
 
-    /// The base, the entries that are kept, the last view held in full, and the view promised to.
+    /// The records of a checkpoint: the base, the retained entries, the last normal view and the promised view.
     pub(super) fn records(&self) -> Vec<Record> {
-        let base = self.log.base_point();
-        let mut records = vec![Record::Base { point: base }];
-        let first = self.log.from(base.length, RECORD_BYTES_MAX);
+        let base = self.log.base_position();
+        let mut records = vec![Record::Base { position: base }];
+        let first = self.log.entries_from(base.length, RECORD_BYTES_MAX);
         let mut at = base.length + first.len() as u64;
-        // The entries may be of views between the two: a record of the later one allows for them.
-        records.push(Record::Start { view: self.normal, at: base.length, entries: first });
+        // The entries may belong to views between the two; the record of the later view permits them.
+        records.push(Record::Start { view: self.last_normal_view, at: base.length, entries: first });
         while at < self.log.length() {
-            let entries = self.log.from(at, RECORD_BYTES_MAX);
+            let entries = self.log.entries_from(at, RECORD_BYTES_MAX);
             let next = at + entries.len() as u64;
             records.push(Record::Append { at, entries });
             at = next;
@@ -171,6 +171,6 @@ impl Viewstamped {
 /// The first view of which a voter is the primary.
 fn first_view(first: ReplicaId, cx: &Context<Viewstamped>) -> Option<View> {
     let voters = cx.config.voters();
-    let place = voters.iter().position(|id| id == first)?;
-    Some(View(if place == 0 { voters.len() } else { place } as u64))
+    let index = voters.iter().position(|id| id == first)?;
+    Some(View(if index == 0 { voters.len() } else { index } as u64))
 }

@@ -1,216 +1,216 @@
-//! Changing the view (§4.2): requests, promises, and the log that the next view begins with.
+//! View change (§4.2): view requests, promises, and choosing the next view's initial log.
 //!
-//! A request for a view (a *wish* in the code) binds nobody. A promise does: a replica makes it durable before sending it, and then accepts
-//! nothing of earlier views. Every entry decided in such a view is durable at a quorum whose replicas had that view's whole log, and one of
-//! them is among those that promise. So the best log of a quorum, by the last view held in full and then by length, has every decided
-//! entry.
+//! A view request is not binding. A promise is: a replica makes it durable before sending it, and then rejects all earlier views. Every
+//! entry committed in such a view is durable at a quorum whose replicas had that view's whole log, and one of them is among the replicas
+//! that promise. So the best log of a quorum, ranked by last normal view and then by length, contains every committed entry.
 
 use super::{
-    Entry, Gather, HANDED_OVER, JOINED, Message, PROMISED, Primary, Record, Role, STARTED, SUFFIX_CUT, SUSPECTED, Timer, View, Viewstamped,
-    Waiting,
+    Entry, JOINED, LogTransfer, Message, PROMISED, Primary, Record, Role, STARTED, SUFFIX_TRUNCATED, SUSPECTED, TRANSFERRED, Timer, View,
+    Viewstamped, Waiting,
 };
-use crate::Report;
+use crate::LogSummary;
 use concur_core::{BatchId, Context, Phase, Refusal, ReplicaId, ReplicaSet, Ticket};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl Viewstamped {
-    /// The election timer fired. Heartbeats do not rearm it, so this first checks when the primary was heard last.
-    pub(super) fn lose_patience(&mut self, cx: &mut Context<Self>) {
-        let until = self.heard + self.patience;
+    /// Handles the election timer. Heartbeats do not rearm it, so this first checks the time of the last contact.
+    pub(super) fn handle_election_timeout(&mut self, cx: &mut Context<Self>) {
+        let deadline = self.last_contact + self.election_timeout;
         match self.role {
             Role::Primary(_) => {}
-            _ if !self.down && cx.now < until => cx.arm(Timer::Patience, until.since(cx.now)),
+            _ if !self.down && cx.now < deadline => cx.arm(Timer::Election, deadline.since(cx.now)),
             _ => {
                 cx.note(SUSPECTED, None);
-                let wish = self.wishes.values().copied().max().unwrap_or_default().max(self.view.next());
-                self.wishes.insert(cx.config.me, wish);
-                self.wish_again(cx);
-                self.patience = draw_patience(cx);
-                cx.arm(Timer::Patience, self.patience);
-                self.count_wishes(cx);
+                let requested = self.view_requests.values().copied().max().unwrap_or_default().max(self.view.next());
+                self.view_requests.insert(cx.config.me, requested);
+                self.send_start_view_change(cx);
+                self.election_timeout = random_election_timeout(cx);
+                cx.arm(Timer::Election, self.election_timeout);
+                self.check_view_change_quorum(cx);
             }
         }
     }
 
     /// Sends this replica's request for a view, if it has one.
-    pub(super) fn wish_again(&self, cx: &mut Context<Self>) {
-        if let Some(&view) = self.wishes.get(&cx.config.me) {
-            // A request binds nobody, so nothing has to be durable first.
+    pub(super) fn send_start_view_change(&self, cx: &mut Context<Self>) {
+        if let Some(&view) = self.view_requests.get(&cx.config.me) {
+            // A request is not binding, so it waits for no record.
             cx.send_after(Ticket(0), cx.config.others(), Message::StartViewChange { view });
         }
     }
 
-    /// A replica asks for a view because it does not hear the primary. The request counts once this replica does not hear it either.
-    pub(super) fn wished(&mut self, from: ReplicaId, view: View, cx: &mut Context<Self>) {
+    /// Records a peer's request for a view. The request counts only once this replica also suspects the primary.
+    pub(super) fn handle_start_view_change(&mut self, from: ReplicaId, view: View, cx: &mut Context<Self>) {
         if view <= self.view {
-            return cx.send(ReplicaSet::one(from), Message::Newer { view: self.view });
+            return cx.send(ReplicaSet::one(from), Message::StaleView { view: self.view });
         }
-        self.wishes.insert(from, view);
-        if let Some(mine) = self.wishes.get_mut(&cx.config.me) {
-            *mine = view.max(*mine);
-            self.count_wishes(cx);
-        }
-    }
-
-    fn count_wishes(&mut self, cx: &mut Context<Self>) {
-        let Some(&view) = self.wishes.get(&cx.config.me) else { return };
-        let agree = self.wishes.iter().filter(|(_, wish)| **wish == view).map(|(&id, _)| id).collect();
-        if cx.config.quorums.is_quorum(Phase::Prepare, agree) {
-            self.promise(view, cx);
+        self.view_requests.insert(from, view);
+        if let Some(own_request) = self.view_requests.get_mut(&cx.config.me) {
+            *own_request = view.max(*own_request);
+            self.check_view_change_quorum(cx);
         }
     }
 
-    /// Leaves every earlier view for ever, and reports the log to the primary of this one.
-    pub(super) fn promise(&mut self, view: View, cx: &mut Context<Self>) {
-        assert!(view > self.view, "views only grow");
+    fn check_view_change_quorum(&mut self, cx: &mut Context<Self>) {
+        let Some(&view) = self.view_requests.get(&cx.config.me) else { return };
+        let requesters = self.view_requests.iter().filter(|(_, requested)| **requested == view).map(|(&id, _)| id).collect();
+        if cx.config.quorums.is_quorum(Phase::Prepare, requesters) {
+            self.promise_view(view, cx);
+        }
+    }
+
+    /// Permanently leaves every earlier view, and reports the log to this view's primary.
+    pub(super) fn promise_view(&mut self, view: View, cx: &mut Context<Self>) {
+        assert!(view > self.view, "the view must increase");
         cx.note(PROMISED, None);
-        self.enter(view, cx.persist(Record::View { view }), cx);
-        self.wishes.retain(|_, wish| *wish > view);
-        self.wishes.remove(&cx.config.me);
+        self.set_view(view, cx.persist(Record::View { view }), cx);
+        self.view_requests.retain(|_, requested| *requested > view);
+        self.view_requests.remove(&cx.config.me);
         self.role = Role::Waiting(Waiting::default());
-        self.early.clear();
-        let patience = draw_patience(cx);
-        self.wait(patience, cx);
-        self.report(cx);
+        self.out_of_order.clear();
+        let timeout = random_election_timeout(cx);
+        self.reset_election_timer(timeout, cx);
+        self.send_do_view_change(cx);
     }
 
     /// Sets the view, the ticket of its promise, and its primary.
-    pub(super) fn enter(&mut self, view: View, promised: Ticket, cx: &Context<Self>) {
+    pub(super) fn set_view(&mut self, view: View, promised: Ticket, cx: &Context<Self>) {
         let voters = cx.config.voters();
         let turn = voters.iter().nth((view.0 % voters.len().max(1) as u64) as usize);
-        (self.view, self.promised, self.turn) = (view, promised, turn.filter(|_| view > View(0)));
+        (self.view, self.view_ticket, self.primary) = (view, promised, turn.filter(|_| view > View(0)));
     }
 
-    /// Waits for the primary from now on.
-    pub(super) fn wait(&mut self, patience: Duration, cx: &mut Context<Self>) {
-        (self.heard, self.patience, self.down) = (cx.now, patience, false);
-        cx.arm(Timer::Patience, patience);
+    /// Restarts the election timeout.
+    pub(super) fn reset_election_timer(&mut self, timeout: Duration, cx: &mut Context<Self>) {
+        (self.last_contact, self.election_timeout, self.down) = (cx.now, timeout, false);
+        cx.arm(Timer::Election, timeout);
     }
 
-    /// Tells the view's primary how good this log is. The message waits until promise and log are durable, even if it goes to this replica
-    /// itself.
-    fn report(&self, cx: &mut Context<Self>) {
-        if let Some(primary) = self.turn {
-            let report = Message::DoViewChange { view: self.view, normal: self.normal, length: self.log.length() };
+    /// Reports this log's rank to the view's primary. The message waits until the promise and the log are durable, even if it goes to this
+    /// replica itself.
+    fn send_do_view_change(&self, cx: &mut Context<Self>) {
+        if let Some(primary) = self.primary {
+            let report = Message::DoViewChange { view: self.view, last_normal_view: self.last_normal_view, length: self.log.length() };
             cx.send(ReplicaSet::one(primary), report);
         }
     }
 
     /// Retries the unanswered requests of a waiting replica.
-    pub(super) fn wait_on(&mut self, cx: &mut Context<Self>) {
+    pub(super) fn retransmit_view_change(&mut self, cx: &mut Context<Self>) {
         let Role::Waiting(waiting) = &self.role else { return };
-        if waiting.gather.is_some() {
-            self.ask(cx);
-        } else if self.turn != Some(cx.config.me) {
-            self.report(cx);
+        if waiting.transfer.is_some() {
+            self.send_get_state(cx);
+        } else if self.primary != Some(cx.config.me) {
+            self.send_do_view_change(cx);
         }
     }
 
-    /// Somebody promised to this view, of which this replica is to be the primary.
-    pub(super) fn reported(&mut self, from: ReplicaId, report: Report, cx: &mut Context<Self>) {
+    /// Records a replica's promise for a view whose primary is this replica.
+    pub(super) fn handle_do_view_change(&mut self, from: ReplicaId, report: LogSummary, cx: &mut Context<Self>) {
         let me = cx.config.me;
         match &mut self.role {
-            // It has not heard yet that the view has begun.
-            Role::Primary(_) => cx.send_after(self.promised, ReplicaSet::one(from), Message::StartView { view: self.view }),
-            Role::Waiting(waiting) if self.turn == Some(me) && waiting.gather.is_none() => {
+            // The sender does not know yet that the view has started.
+            Role::Primary(_) => cx.send_after(self.view_ticket, ReplicaSet::one(from), Message::StartView { view: self.view }),
+            Role::Waiting(waiting) if self.primary == Some(me) && waiting.transfer.is_none() => {
                 waiting.reports.insert(from, report);
                 let promised = waiting.reports.keys().copied().collect();
                 if cx.config.quorums.is_quorum(Phase::Prepare, promised) {
                     // Among equal logs this replica prefers its own, which needs no transfer.
                     let best = waiting.reports.iter().max_by_key(|(id, report)| (**report, **id == me)).map(|(&id, _)| id);
-                    self.choose(best.expect("a quorum is not empty"), cx);
+                    self.adopt_best_log(best.expect("a quorum is not empty"), cx);
                 }
             }
             _ => {}
         }
     }
 
-    fn choose(&mut self, best: ReplicaId, cx: &mut Context<Self>) {
+    fn adopt_best_log(&mut self, best: ReplicaId, cx: &mut Context<Self>) {
         if best == cx.config.me {
-            return self.hold(self.log.length(), Vec::new(), self.decided, cx);
+            return self.install_view_log(self.log.length(), Vec::new(), self.committed, cx);
         }
         let Role::Waiting(waiting) = &mut self.role else { return };
-        waiting.gather = Some(Gather::new(best));
-        self.ask(cx);
+        waiting.transfer = Some(LogTransfer::new(best));
+        self.send_get_state(cx);
     }
 
     /// Replaces the entries from `at` on. The replica then holds the view's log in full, and its status is normal.
-    pub(super) fn hold(&mut self, at: u64, entries: Vec<Entry>, decided: u64, cx: &mut Context<Self>) {
-        assert!(at >= self.decided, "what is decided never gives way");
+    pub(super) fn install_view_log(&mut self, at: u64, entries: Vec<Entry>, committed: u64, cx: &mut Context<Self>) {
+        assert!(at >= self.committed, "committed entries must not be overwritten");
         let kept: BTreeSet<BatchId> = entries.iter().filter_map(|entry| entry.value.id()).collect();
         cx.persist(Record::Start { view: self.view, at, entries: entries.clone() });
-        let cut = self.log.truncate(at);
+        let truncated = self.log.truncate(at);
         entries.into_iter().for_each(|entry| self.log.push(entry));
-        self.normal = self.view;
-        self.give_up(cut, &kept, cx);
-        let primary = self.turn.expect("somebody sent the log");
+        self.last_normal_view = self.view;
+        self.fail_truncated(truncated, &kept, cx);
+        let primary = self.primary.expect("a view that has a log has a primary");
         if primary == cx.config.me {
-            self.lead(cx);
+            self.become_primary(cx);
         } else {
             cx.note(JOINED, None);
             self.role = Role::Backup;
-            let patience = draw_patience(cx);
-            self.wait(patience, cx);
-            self.acknowledge(primary, cx);
+            let timeout = random_election_timeout(cx);
+            self.reset_election_timer(timeout, cx);
+            self.send_prepare_ok(primary, cx);
         }
-        self.learn(decided.min(self.log.length()), cx);
+        self.commit_to(committed.min(self.log.length()), cx);
     }
 
-    /// Begins the view.
-    pub(super) fn lead(&mut self, cx: &mut Context<Self>) {
-        assert_eq!(self.turn, Some(cx.config.me), "a view has one primary, known from its number");
+    /// Starts the view as its primary.
+    pub(super) fn become_primary(&mut self, cx: &mut Context<Self>) {
+        assert_eq!(self.primary, Some(cx.config.me), "a view has one primary, determined by its number");
         cx.note(STARTED, None);
-        cx.disarm(Timer::Patience);
-        self.wishes.clear();
-        let proposed = self.log.iter_from(self.decided).filter_map(|entry| entry.value.id()).collect();
+        cx.disarm(Timer::Election);
+        self.view_requests.clear();
+        let proposed = self.log.iter_from(self.committed).filter_map(|entry| entry.value.id()).collect();
         self.role = Role::Primary(Box::new(Primary::new(self.log.length(), cx.config.voters(), proposed, cx.now)));
-        // It may leave before this replica's own copy is durable: after a restart it does not lead this view any more.
-        cx.send_after(self.promised, cx.config.others(), Message::StartView { view: self.view });
-        self.acknowledge(cx.config.me, cx);
+        // This may be sent before the primary's own copy is durable, because after a restart it no longer leads this view.
+        cx.send_after(self.view_ticket, cx.config.others(), Message::StartView { view: self.view });
+        self.send_prepare_ok(cx.config.me, cx);
     }
 
-    /// These values were cut from the log: they will not be decided here unless somebody submits them again.
-    pub(super) fn give_up(&self, cut: Vec<Entry>, kept: &BTreeSet<BatchId>, cx: &mut Context<Self>) {
-        let lost: Vec<BatchId> = cut.iter().filter_map(|entry| entry.value.id()).filter(|id| !kept.contains(id)).collect();
+    /// Rejects truncated values as lost: they are committed only if they are resubmitted.
+    pub(super) fn fail_truncated(&self, truncated: Vec<Entry>, kept: &BTreeSet<BatchId>, cx: &mut Context<Self>) {
+        let lost: Vec<BatchId> = truncated.iter().filter_map(|entry| entry.value.id()).filter(|id| !kept.contains(id)).collect();
         if !lost.is_empty() {
-            cx.note(SUFFIX_CUT, None);
+            cx.note(SUFFIX_TRUNCATED, None);
         }
         for id in lost {
             cx.refuse(id, Refusal::Lost);
         }
     }
 
-    /// The connection to the primary went down: replicas that notice ask for the next view soon, at slightly different times.
-    pub(super) fn peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
-        if self.turn == Some(id) && !matches!(self.role, Role::Primary(_)) {
+    /// Handles a lost connection. If the peer is the primary, this replica requests the next view after a short random delay.
+    pub(super) fn handle_peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
+        if self.primary == Some(id) && !matches!(self.role, Role::Primary(_)) {
             self.down = true;
-            let soon = draw(cx, cx.config.heartbeat);
-            cx.arm(Timer::Patience, soon);
+            let delay = random_duration(cx, cx.config.heartbeat);
+            cx.arm(Timer::Election, delay);
         }
     }
 
-    /// The node is about to stop: a primary goes over to the next view whose primary it hears, and takes the others along.
-    pub(super) fn leave(&mut self, cx: &mut Context<Self>) {
+    /// Prepares for shutdown: a primary moves to the next view whose primary is alive, and notifies the other replicas.
+    pub(super) fn handle_leave(&mut self, cx: &mut Context<Self>) {
         let Role::Primary(primary) = &self.role else { return };
-        let alive = primary.those(|peer| cx.now.since(peer.heard) < cx.config.election).without(cx.config.me);
+        let alive = primary.voters_where(|peer| cx.now.since(peer.last_contact) < cx.config.election).without(cx.config.me);
         let voters = cx.config.voters();
-        let turns = (1..voters.len() as u64).map(|ahead| View(self.view.0.saturating_add(ahead)));
-        let heard = |view: &View| voters.iter().nth((view.0 % voters.len() as u64) as usize).is_some_and(|id| alive.contains(id));
-        let Some(next) = turns.filter(|view| *view > self.view).find(heard) else { return };
-        cx.note(HANDED_OVER, None);
-        self.promise(next, cx);
-        cx.send(cx.config.others(), Message::Newer { view: next });
+        let next_views = (1..voters.len() as u64).map(|ahead| View(self.view.0.saturating_add(ahead)));
+        let has_live_primary =
+            |view: &View| voters.iter().nth((view.0 % voters.len() as u64) as usize).is_some_and(|id| alive.contains(id));
+        let Some(next) = next_views.filter(|view| *view > self.view).find(has_live_primary) else { return };
+        cx.note(TRANSFERRED, None);
+        self.promise_view(next, cx);
+        cx.send(cx.config.others(), Message::StaleView { view: next });
     }
 }
 
-/// How long to wait for a primary: one to two election timeouts.
-pub(super) fn draw_patience(cx: &mut Context<Viewstamped>) -> Duration {
+/// A random timeout for the primary: one to two election timeouts.
+pub(super) fn random_election_timeout(cx: &mut Context<Viewstamped>) -> Duration {
     let election = cx.config.election;
-    election + draw(cx, election)
+    election + random_duration(cx, election)
 }
 
-/// A random part of a duration.
-pub(super) fn draw(cx: &mut Context<Viewstamped>, of: Duration) -> Duration {
-    Duration::from_nanos(cx.rng.below(u64::try_from(of.as_nanos()).unwrap_or(u64::MAX)))
+/// A random duration below `limit`.
+pub(super) fn random_duration(cx: &mut Context<Viewstamped>, limit: Duration) -> Duration {
+    Duration::from_nanos(cx.rng.below(u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)))
 }

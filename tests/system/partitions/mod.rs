@@ -1,13 +1,14 @@
-//! Members in network namespaces of their own are killed, paused and cut off under load. Nothing acknowledged is lost, no revision is
-//! there twice or missing, every watch tells of every revision, every answer is what its revision says, and all members' hashes agree.
+//! Partition tests: members in separate network namespaces are killed, paused and partitioned under load. No acknowledged write may be
+//! lost, and no revision duplicated or skipped. Every watch must deliver every revision, every response must match the state at its
+//! revision, and all members' hashes must agree.
 //!
-//! Network namespaces need root and `ip`, so these tests are ignored by default.
-//! `CONCUR_PARTITION_ROUNDS` sets the number of faults for each strategy, and `CONCUR_PARTITION_SEED` chooses them.
+//! Network namespaces need root and `ip`, so these tests are ignored by default. `CONCUR_PARTITION_ROUNDS` sets the number of faults per
+//! strategy, and `CONCUR_PARTITION_SEED` seeds them.
 
-mod load;
 mod model;
+mod workload;
 
-use crate::registers::{stop, within};
+use crate::registers::{stop, with_timeout};
 use crate::{cluster, fault_config, test_each_strategy};
 use bytes::Bytes;
 use concur_core::Rng;
@@ -15,105 +16,108 @@ use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb::KeyValue;
 use concur_testkit::grpc::channel;
 use concur_testkit::{Cluster, Network, POLL_INTERVAL, TIMEOUT, env_number};
-use load::{Client, Shared};
 use model::History;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 use tonic::transport::Channel;
+use workload::{Client, SharedHistory};
 
 const MEMBERS: usize = 3;
 const CLIENTS: u64 = 6;
 /// The number of responses that counts as progress.
-const PROGRESS: u64 = 200;
+const PROGRESS_RESPONSES: u64 = 200;
 
-/// Waits until the clients have so many more answers.
-async fn progress(cluster: &Cluster, history: &Shared, more: u64) {
-    let count = || history.borrow().told.len() as u64;
-    let (enough, until) = (count() + more, Instant::now() + TIMEOUT);
-    while count() < enough {
+/// Waits until the clients have received this many more responses.
+async fn wait_for_responses(cluster: &Cluster, history: &SharedHistory, responses: u64) {
+    let count = || history.borrow().completed.len() as u64;
+    let (target, deadline) = (count() + responses, Instant::now() + TIMEOUT);
+    while count() < target {
         assert!(history.borrow().violations.is_empty(), "{:#?}", history.borrow().violations);
-        assert!(Instant::now() < until, "nothing is answered any more\n{}", cluster.log_tails());
+        assert!(Instant::now() < deadline, "the clients make no progress\n{}", cluster.log_tails());
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn fault(cluster: &mut Cluster, history: &Shared, rng: &mut Rng) {
+async fn inject_fault(cluster: &mut Cluster, history: &SharedHistory, rng: &mut Rng) {
     let i = rng.below(MEMBERS as u64) as usize;
     let others: Vec<usize> = (0..MEMBERS).filter(|&other| other != i).collect();
-    let more = 1 + rng.below(2 * PROGRESS);
+    let responses = 1 + rng.below(2 * PROGRESS_RESPONSES);
     match rng.below(6) {
         0 | 1 => {
             cluster.kill(i);
-            progress(cluster, history, more).await;
+            wait_for_responses(cluster, history, responses).await;
             cluster.start(i);
         }
         2 => {
             cluster.pause(i);
-            progress(cluster, history, more).await;
+            wait_for_responses(cluster, history, responses).await;
             cluster.resume(i);
         }
-        // Cut off from both; heard by both without hearing, or the other way round; from one of them only.
-        3 => cut(cluster, history, more, others.iter().flat_map(|&other| [(i, other), (other, i)])).await,
-        4 => cut(cluster, history, more, others.iter().map(|&other| (i, other))).await,
-        _ => cut(cluster, history, more, [(i, others[0]), (others[0], i)]).await,
+        // Isolate the member completely, in one direction only, or from only one peer.
+        3 => partition(cluster, history, responses, others.iter().flat_map(|&other| [(i, other), (other, i)])).await,
+        4 => partition(cluster, history, responses, others.iter().map(|&other| (i, other))).await,
+        _ => partition(cluster, history, responses, [(i, others[0]), (others[0], i)]).await,
     }
-    progress(cluster, history, PROGRESS).await;
+    wait_for_responses(cluster, history, PROGRESS_RESPONSES).await;
 }
 
-async fn cut(cluster: &mut Cluster, history: &Shared, more: u64, ways: impl IntoIterator<Item = (usize, usize)>) {
-    ways.into_iter().for_each(|(from, to)| cluster.network().cut(from, to));
-    progress(cluster, history, more).await;
+async fn partition(cluster: &mut Cluster, history: &SharedHistory, responses: u64, links: impl IntoIterator<Item = (usize, usize)>) {
+    links.into_iter().for_each(|(from, to)| cluster.network().cut(from, to));
+    wait_for_responses(cluster, history, responses).await;
     cluster.network().heal();
 }
 
-/// Waits until no lease is left, and answers with the revision at which all rests.
-async fn rest(channels: &[Channel]) -> i64 {
-    let until = Instant::now() + TIMEOUT;
+/// Waits until all leases have expired, and returns the final revision.
+async fn wait_for_quiescence(channels: &[Channel]) -> i64 {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let leases = within(pb::lease_client::LeaseClient::new(channels[0].clone()).lease_leases(pb::LeaseLeasesRequest {})).await;
+        let leases = with_timeout(pb::lease_client::LeaseClient::new(channels[0].clone()).lease_leases(pb::LeaseLeasesRequest {})).await;
         if let Ok(leases) = leases.map(tonic::Response::into_inner)
             && leases.leases.is_empty()
         {
-            return leases.header.expect("an answer has a header").revision;
+            return leases.header.expect("a response has a header").revision;
         }
-        assert!(Instant::now() < until, "leases do not end");
+        assert!(Instant::now() < deadline, "the leases did not expire");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What all members say of a revision, once they say the same.
+/// Waits until all members report the same hash at a revision, and returns it.
 async fn agreed_hash(channels: &[Channel], revision: i64) -> u32 {
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let mut said = Vec::new();
+        let mut hashes = Vec::new();
         for channel in channels {
             let mut client = pb::maintenance_client::MaintenanceClient::new(channel.clone());
-            said.push(within(client.hash_kv(pb::HashKvRequest { revision })).await.map(|reply| {
+            hashes.push(with_timeout(client.hash_kv(pb::HashKvRequest { revision })).await.map(|reply| {
                 let reply = reply.into_inner();
                 (reply.hash, reply.compact_revision)
             }));
         }
-        if said.iter().all(|each| each.is_ok() && *each == said[0]) {
-            return said.remove(0).unwrap().0;
+        if hashes.iter().all(|each| each.is_ok() && *each == hashes[0]) {
+            return hashes.remove(0).unwrap().0;
         }
-        assert!(Instant::now() < until, "the hashes at revision {revision} differ: {said:?}");
+        assert!(Instant::now() < deadline, "the hashes at revision {revision} differ: {hashes:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What a member holds.
-async fn held(channel: &Channel) -> BTreeMap<Bytes, KeyValue> {
+/// Returns a member's keys, read from its local state.
+async fn read_local_state(channel: &Channel) -> BTreeMap<Bytes, KeyValue> {
     let everything = Bytes::from_static(b"\0");
     let range = pb::RangeRequest { key: everything.clone(), range_end: everything, serializable: true, ..pb::RangeRequest::default() };
-    let reply = within(pb::kv_client::KvClient::new(channel.clone()).range(range)).await.expect("a read of its own").into_inner();
+    let reply = with_timeout(pb::kv_client::KvClient::new(channel.clone()).range(range))
+        .await
+        .expect("the serializable read succeeds")
+        .into_inner();
     reply.kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect()
 }
 
 test_each_strategy!(
     #[ignore = "needs root for network namespaces; `cargo xtask full partition` runs it"]
-    every_revision_is_there_once_and_every_watch_tells_of_it,
+    responses_and_watch_events_fit_one_history,
     check
 );
 
@@ -124,46 +128,46 @@ async fn check(strategy: &str) {
     let cluster = &mut cluster("partitions", MEMBERS).with_network().with_config(&fault_config(strategy)).started();
     let channels: Vec<Channel> = cluster.clients().iter().map(|address| channel(address)).collect();
     let mut rng = Rng::new(seed);
-    let history: Shared = Rc::new(RefCell::new(History::new(MEMBERS)));
-    let client = |name| Client {
-        name,
+    let history: SharedHistory = Rc::new(RefCell::new(History::new(MEMBERS)));
+    let client = |id| Client {
+        id,
         channels: channels.clone(),
         history: history.clone(),
-        rng: Rng::new(seed.wrapping_mul(CLIENTS).wrapping_add(name)),
+        rng: Rng::new(seed.wrapping_mul(CLIENTS).wrapping_add(id)),
         count: 0,
-        seen: (Bytes::new(), 0),
+        last_read: (Bytes::new(), 0),
     };
     let mut load: Vec<_> = (0..CLIENTS).map(|name| tokio::task::spawn_local(client(name).run())).collect();
-    load.push(tokio::task::spawn_local(load::compact(channels.clone(), history.clone(), rng.clone())));
+    load.push(tokio::task::spawn_local(workload::compact(channels.clone(), history.clone(), rng.clone())));
     let each = channels.iter().cloned().enumerate();
-    let watches = each.map(|(i, channel)| tokio::task::spawn_local(load::watch(i, channel, history.clone()))).collect();
-    progress(cluster, &history, PROGRESS).await;
+    let watches = each.map(|(i, channel)| tokio::task::spawn_local(workload::watch(i, channel, history.clone()))).collect();
+    wait_for_responses(cluster, &history, PROGRESS_RESPONSES).await;
     for _ in 0..rounds {
-        fault(cluster, &history, &mut rng).await;
+        inject_fault(cluster, &history, &mut rng).await;
     }
     stop(load).await;
-    let revision = rest(&channels).await;
-    let until = Instant::now() + TIMEOUT;
-    while (0..MEMBERS).any(|i| history.borrow().next(i) <= revision) {
-        let told: Vec<i64> = (0..MEMBERS).map(|i| history.borrow().next(i) - 1).collect();
+    let revision = wait_for_quiescence(&channels).await;
+    let deadline = Instant::now() + TIMEOUT;
+    while (0..MEMBERS).any(|i| history.borrow().next_watch_revision(i) <= revision) {
+        let delivered: Vec<i64> = (0..MEMBERS).map(|i| history.borrow().next_watch_revision(i) - 1).collect();
         assert!(history.borrow().violations.is_empty(), "{:#?}", history.borrow().violations);
-        assert!(Instant::now() < until, "the watches have told up to {told:?} of {revision}");
+        assert!(Instant::now() < deadline, "the watches reached only revisions {delivered:?} of {revision}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     stop(watches).await;
     let hash = agreed_hash(&channels, revision).await;
     let history = history.take();
-    let (answers, leases) = (history.told.len(), history.leased.len());
-    let state = history.judge();
+    let (response_count, leases) = (history.completed.len(), history.leased.len());
+    let state = history.verify();
     for (i, channel) in channels.iter().enumerate() {
-        assert_eq!(held(channel).await, state, "what n{i} holds");
+        assert_eq!(read_local_state(channel).await, state, "the final state of n{i}");
     }
-    println!("{strategy}: {rounds} rounds, {answers} answers, {revision} revisions, {leases} leases, hash {hash:08x}");
+    println!("{strategy}: {rounds} rounds, {response_count} responses, {revision} revisions, {leases} leases, hash {hash:08x}");
 }
 
 #[test]
 #[ignore = "needs root for network namespaces; `cargo xtask full partition` runs it"]
-fn networks_at_once_share_no_address() {
+fn concurrent_networks_have_distinct_addresses() {
     let networks = std::thread::scope(|scope| [(); 3].map(|()| scope.spawn(|| Network::new(1))).map(|thread| thread.join().unwrap()));
     assert_eq!(networks.iter().map(|network| network.address(0)).collect::<BTreeSet<_>>().len(), networks.len());
 }

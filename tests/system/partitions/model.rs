@@ -1,9 +1,9 @@
-//! What the clients saw, held against the one history that every member's watch tells.
+//! A checker that compares the clients' responses with the single history that every member's watch delivers.
 //!
-//! Each revision has its changes; a watch of every key from the first revision on must bring all of them, one after another, alike
-//! everywhere. An acknowledged write names its revision: there its changes must stand, and no others. A read names the revision that
-//! it saw: what it answered must be what that revision left. Nobody is told of a revision below one that was known to anybody when
-//! the call began, and a write is told of a later one.
+//! - A watch of all keys from the first revision must deliver every revision's changes, in order and identically on every member.
+//! - An acknowledged write reports a revision, which must contain exactly that write's changes.
+//! - A read reports a revision, and its result must match the state at that revision.
+//! - No response may report a revision below one that any client knew when the call began. A write must report a higher one.
 
 use bytes::Bytes;
 use concur_proto::mvccpb::event::EventType;
@@ -11,148 +11,154 @@ use concur_proto::mvccpb::{Event, KeyValue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// What one revision did to a key: a value, or none.
+/// A change to one key: its new value, or `None` for a deletion.
 pub(crate) type Change = (Bytes, Option<Bytes>);
 
-/// What a call was answered.
-pub(crate) enum Answer {
-    /// It changed these, in this order, and says what was there before, if it was asked to.
-    Wrote { changes: Vec<Change>, before: Option<(Bytes, Option<KeyValue>)>, compared: Option<(Bytes, i64)> },
-    /// It changed nothing, and found this; or it compared with that revision of change in vain.
+/// The outcome of a successful call.
+pub(crate) enum Outcome {
+    /// The call made these changes, in order. `before` is the previous value, if it was requested.
+    Write { changes: Vec<Change>, before: Option<(Bytes, Option<KeyValue>)>, compared: Option<(Bytes, i64)> },
+    /// The call changed nothing and read `found`. For a failed transaction, `compared` is the modification revision that it expected.
     Read { key: Bytes, found: Option<KeyValue>, compared: Option<i64> },
 }
 
-pub(crate) struct Told {
+pub(crate) struct CompletedCall {
     pub(crate) revision: i64,
-    pub(crate) answer: Answer,
+    pub(crate) outcome: Outcome,
 }
 
-/// What is known of one run.
+/// The recorded history of one run.
 #[derive(Default)]
 pub(crate) struct History {
-    /// Every revision that was in any answer is at most this.
-    pub(crate) known: i64,
-    pub(crate) told: Vec<Told>,
-    /// What was tried to be written; each value once.
-    pub(crate) tried: BTreeSet<Change>,
-    /// Keys whose deletion was asked for and not answered, and how often.
-    pub(crate) unanswered: BTreeMap<Bytes, u64>,
-    /// What each member's watch has told: the events of revision 2 first.
+    /// The highest revision in any response so far.
+    pub(crate) known_revision: i64,
+    pub(crate) completed: Vec<CompletedCall>,
+    /// All attempted writes. Every value is unique.
+    pub(crate) attempted: BTreeSet<Change>,
+    /// The number of deletions without a response, by key.
+    pub(crate) pending_deletes: BTreeMap<Bytes, u64>,
+    /// The events that each member's watch delivered, grouped by revision and starting at revision 2.
     pub(crate) watched: Vec<Vec<Vec<Event>>>,
-    /// Keys with a lease, and until when it cannot end.
+    /// Leased keys and their earliest allowed expiry.
     pub(crate) leased: BTreeMap<Bytes, Instant>,
     pub(crate) violations: Vec<String>,
 }
 
 impl History {
     pub(crate) fn new(members: usize) -> Self {
-        Self { known: 1, watched: vec![Vec::new(); members], ..Self::default() }
+        Self { known_revision: 1, watched: vec![Vec::new(); members], ..Self::default() }
     }
 
-    /// A call that began when `known` was is answered.
-    pub(crate) fn tell(&mut self, known: i64, revision: i64, answer: Answer) {
-        let least = known + i64::from(matches!(answer, Answer::Wrote { .. }));
-        if revision < least {
-            self.violations.push(format!("an answer says revision {revision}; {known} was known when the call began"));
+    /// Records the response to a call that began when `known_revision` was the highest known revision.
+    pub(crate) fn record_response(&mut self, known_revision: i64, revision: i64, response: Outcome) {
+        let revision_min = known_revision + i64::from(matches!(response, Outcome::Write { .. }));
+        if revision < revision_min {
+            self.violations.push(format!("a response has revision {revision}, but {known_revision} was known when the call began"));
         }
-        self.known = self.known.max(revision);
-        self.told.push(Told { revision, answer });
+        self.known_revision = self.known_revision.max(revision);
+        self.completed.push(CompletedCall { revision, outcome: response });
     }
 
-    /// The next revision that a member's watch must tell of.
-    pub(crate) fn next(&self, member: usize) -> i64 {
+    /// Returns the next revision that a member's watch must deliver.
+    pub(crate) fn next_watch_revision(&self, member: usize) -> i64 {
         self.watched[member].len() as i64 + 2
     }
 
-    /// A member's watch tells of some events.
-    pub(crate) fn watch(&mut self, member: usize, events: Vec<Event>) {
+    /// Records events from a member's watch.
+    pub(crate) fn record_events(&mut self, member: usize, events: Vec<Event>) {
         for events in events.chunk_by(|a, b| mod_revision(a) == mod_revision(b)) {
-            let (revision, next) = (mod_revision(&events[0]), self.next(member));
+            let (revision, next) = (mod_revision(&events[0]), self.next_watch_revision(member));
             if revision != next {
-                return self.violations.push(format!("n{member}'s watch tells of revision {revision} where {next} must come"));
+                return self.violations.push(format!("n{member}'s watch delivered revision {revision} instead of {next}"));
             }
             for event in events.iter().filter(|event| event.r#type() == EventType::Delete) {
                 let key = &event.kv.as_ref().expect("an event has a key").key;
-                if let Some(until) = self.leased.get(key).filter(|until| **until > Instant::now()) {
-                    self.violations.push(format!("{} went {:?} too early", text(key), *until - Instant::now()));
+                if let Some(deadline) = self.leased.get(key).filter(|deadline| **deadline > Instant::now()) {
+                    self.violations.push(format!("{} expired {:?} too early", text(key), *deadline - Instant::now()));
                 }
             }
             self.watched[member].push(events.to_vec());
         }
     }
 
-    /// A key's lease was asked for just now.
-    pub(crate) fn lease(&mut self, key: &Bytes, granted_at: Instant, ttl: Duration) {
+    /// Records the earliest time at which a key's lease may expire.
+    pub(crate) fn record_lease(&mut self, key: &Bytes, granted_at: Instant, ttl: Duration) {
         self.leased.insert(key.clone(), granted_at + ttl);
     }
 
-    /// Everything that must hold in the end; the state that the history leads to.
-    pub(crate) fn judge(mut self) -> BTreeMap<Bytes, KeyValue> {
+    /// Asserts all invariants and returns the final state.
+    pub(crate) fn verify(mut self) -> BTreeMap<Bytes, KeyValue> {
         assert!(self.violations.is_empty(), "{:#?}", self.violations);
         let history = self.watched[0].clone();
         for (member, watched) in self.watched.iter().enumerate() {
-            let differs = (0..history.len()).find(|&i| watched.get(i) != history.get(i)).map(|i| i + 2);
-            assert_eq!((differs, watched.len()), (None, history.len()), "the watches of n0 and n{member} differ");
+            let first_difference = (0..history.len()).find(|&i| watched.get(i) != history.get(i)).map(|i| i + 2);
+            assert_eq!((first_difference, watched.len()), (None, history.len()), "the watches of n0 and n{member} differ");
         }
-        self.told.sort_by_key(|told| (told.revision, matches!(told.answer, Answer::Read { .. })));
-        let mut told = std::mem::take(&mut self.told).into_iter().peekable();
-        let (mut state, mut done) = (BTreeMap::new(), BTreeSet::new());
-        while let Some(before) = told.next_if(|told| told.revision < 2) {
+        self.completed.sort_by_key(|completed| (completed.revision, matches!(completed.outcome, Outcome::Read { .. })));
+        let mut completed = std::mem::take(&mut self.completed).into_iter().peekable();
+        let (mut state, mut applied) = (BTreeMap::new(), BTreeSet::new());
+        while let Some(before) = completed.next_if(|completed| completed.revision < 2) {
             check_read(&state, &before);
         }
         for (revision, events) in (2..).zip(&history) {
             let before = state.clone();
             let changes: Vec<Change> = events.iter().map(|event| apply(&mut state, revision, event)).collect();
-            let write = told.next_if(|told| told.revision == revision && matches!(told.answer, Answer::Wrote { .. }));
+            let write = completed.next_if(|completed| completed.revision == revision && matches!(completed.outcome, Outcome::Write { .. }));
             match write {
-                Some(Told { answer: Answer::Wrote { changes: said, before: found, compared }, .. }) => {
-                    assert_eq!(said, changes, "revision {revision} is not what its writer was told");
+                Some(CompletedCall { outcome: Outcome::Write { changes: acknowledged, before: found, compared }, .. }) => {
+                    assert_eq!(acknowledged, changes, "revision {revision} differs from the write acknowledged at it");
                     if let Some((key, found)) = found {
-                        assert_eq!(before.get(&key), found.as_ref(), "what was before revision {revision} in {}", text(&key));
+                        assert_eq!(before.get(&key), found.as_ref(), "the value before revision {revision} of {}", text(&key));
                     }
                     if let Some((key, modified)) = compared {
-                        assert_eq!(before.get(&key).map_or(0, |kv| kv.mod_revision), modified, "what revision {revision} compared");
+                        assert_eq!(before.get(&key).map_or(0, |kv| kv.mod_revision), modified, "the comparison at revision {revision}");
                     }
                 }
-                _ => changes.iter().for_each(|change| self.unexplained(revision, change)),
+                _ => changes.iter().for_each(|change| self.check_unacknowledged_change(revision, change)),
             }
             for change in changes.into_iter().filter(|(_, value)| value.is_some()) {
-                assert!(self.tried.contains(&change), "revision {revision} has what nobody wrote: {}", text(&change.0));
-                assert!(done.insert(change.clone()), "revision {revision} writes {} a second time", text(&change.0));
+                assert!(self.attempted.contains(&change), "revision {revision} contains a value that no client wrote: {}", text(&change.0));
+                assert!(applied.insert(change.clone()), "revision {revision} writes {} a second time", text(&change.0));
             }
-            while let Some(read) = told.next_if(|told| told.revision == revision) {
+            while let Some(read) = completed.next_if(|completed| completed.revision == revision) {
                 check_read(&state, &read);
             }
         }
-        assert!(told.next().is_none(), "an answer says a revision that never came");
+        assert!(completed.next().is_none(), "a response has a revision that no watch delivered");
         state
     }
 
-    /// Changes whose writer was told nothing.
-    fn unexplained(&mut self, revision: i64, (key, value): &Change) {
+    /// Checks a change that was not acknowledged. A deletion must come from a lease or from a pending request.
+    fn check_unacknowledged_change(&mut self, revision: i64, (key, value): &Change) {
         if value.is_none() && !self.leased.contains_key(key) {
-            let left = self.unanswered.get_mut(key).filter(|left| **left > 0);
-            *left.unwrap_or_else(|| panic!("revision {revision} deletes {}, and nobody asked for that", text(key))) -= 1;
+            let remaining = self.pending_deletes.get_mut(key).filter(|remaining| **remaining > 0);
+            *remaining.unwrap_or_else(|| panic!("revision {revision} deletes {}, which no client requested", text(key))) -= 1;
         }
     }
 }
 
-fn check_read(state: &BTreeMap<Bytes, KeyValue>, told: &Told) {
-    let Answer::Read { key, found, compared } = &told.answer else {
-        panic!("two writes were told of revision {}, or it is not there", told.revision);
+fn check_read(state: &BTreeMap<Bytes, KeyValue>, completed: &CompletedCall) {
+    let Outcome::Read { key, found, compared } = &completed.outcome else {
+        panic!("two writes were acknowledged at revision {}, or that revision does not exist", completed.revision);
     };
-    let is = state.get(key);
-    assert_eq!(is, found.as_ref(), "a read of {} at revision {}", text(key), told.revision);
+    let expected = state.get(key);
+    assert_eq!(expected, found.as_ref(), "a read of {} at revision {}", text(key), completed.revision);
     if let Some(compared) = compared {
-        assert_ne!(is.map_or(0, |kv| kv.mod_revision), *compared, "a comparison of {} at revision {} failed", text(key), told.revision);
+        assert_ne!(
+            expected.map_or(0, |kv| kv.mod_revision),
+            *compared,
+            "a comparison of {} at revision {} failed",
+            text(key),
+            completed.revision
+        );
     }
 }
 
-/// Changes the state by an event, which must say what the state says.
+/// Applies an event to the state, asserting that its metadata is consistent with the state.
 fn apply(state: &mut BTreeMap<Bytes, KeyValue>, revision: i64, event: &Event) -> Change {
     let kv = event.kv.clone().expect("an event has a key");
     if event.r#type() == EventType::Delete {
-        assert!(state.remove(&kv.key).is_some(), "revision {revision} deletes {}, which is not there", text(&kv.key));
+        assert!(state.remove(&kv.key).is_some(), "revision {revision} deletes {}, which does not exist", text(&kv.key));
         return (kv.key, None);
     }
     let before = state.get(&kv.key);

@@ -1,13 +1,13 @@
-//! What is sent to both, and how it is printed.
+//! The calls that the fuzzer sends to both servers, and their display format.
 
-use crate::number::{bytes, number};
+use crate::symbolic::{format_bytes, format_number};
 use concur_proto::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
 use std::fmt::{Display, Formatter, Result};
 
-/// One call.
+/// One step of a sequence.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Call {
     Range(pb::RangeRequest),
@@ -17,7 +17,7 @@ pub(crate) enum Call {
     Txn(pb::TxnRequest),
     Compact(pb::CompactionRequest),
     Grant(pb::LeaseGrantRequest),
-    /// A lease of the shortest life, ended at once: it must not end of itself in between.
+    /// Grants a lease with a minimal TTL and revokes it immediately, so that it cannot expire between calls.
     GrantShort(pb::LeaseGrantRequest),
     Revoke(i64),
     TimeToLive(pb::LeaseTimeToLiveRequest),
@@ -25,10 +25,10 @@ pub(crate) enum Call {
     Leases,
     Watch(u8, pb::WatchCreateRequest),
     Cancel(u8, i64),
-    /// Asks how far everything was told, and waits for the answer.
+    /// Requests watch progress and waits for the response.
     Progress(u8),
-    /// Waits until both told the same of everything watched.
-    Settle,
+    /// Waits until both servers have delivered the same watch events.
+    SyncWatches,
 }
 
 impl Call {
@@ -51,7 +51,7 @@ impl Call {
         "settle",
     ];
 
-    /// Its place in [`Call::KINDS`].
+    /// Returns the call's index in [`Call::KINDS`].
     pub(crate) fn kind(&self) -> usize {
         match self {
             Call::Range(_) => 0,
@@ -69,12 +69,12 @@ impl Call {
             Call::Watch(..) => 12,
             Call::Cancel(..) => 13,
             Call::Progress(_) => 14,
-            Call::Settle => 15,
+            Call::SyncWatches => 15,
         }
     }
 
-    /// Whether it changes nothing, so that it can be sent beside others.
-    pub(crate) fn reads(&self) -> bool {
+    /// Returns whether the call is read-only, so that it can be sent concurrently with other reads.
+    pub(crate) fn is_read_only(&self) -> bool {
         let only_ranges = |ops: &[pb::RequestOp]| ops.iter().all(|op| matches!(op.request, Some(Request::RequestRange(_))));
         match self {
             Call::Range(_) | Call::RangeStream(_) | Call::TimeToLive(_) | Call::Leases => true,
@@ -83,7 +83,7 @@ impl Call {
         }
     }
 
-    /// Whether it may be answered from what one member has.
+    /// Returns whether a member may serve the call from its local state.
     pub(crate) fn is_serializable(&self) -> bool {
         match self {
             Call::Range(range) | Call::RangeStream(range) => range.serializable,
@@ -96,49 +96,49 @@ impl Call {
     }
 }
 
-/// Collects what differs from the default.
-struct Fields<'a, 'b> {
+/// Writes the fields that differ from their defaults.
+struct FieldWriter<'a, 'b> {
     f: &'a mut Formatter<'b>,
-    any: bool,
+    needs_separator: bool,
 }
 
-impl Fields<'_, '_> {
-    fn add(&mut self, shown: bool, name: &str, value: impl Display) -> std::result::Result<(), std::fmt::Error> {
-        if shown {
-            write!(self.f, "{}{name}={value}", if self.any { " " } else { "" })?;
-            self.any = true;
+impl FieldWriter<'_, '_> {
+    fn add(&mut self, is_shown: bool, name: &str, value: impl Display) -> std::result::Result<(), std::fmt::Error> {
+        if is_shown {
+            write!(self.f, "{}{name}={value}", if self.needs_separator { " " } else { "" })?;
+            self.needs_separator = true;
         }
         Ok(())
     }
 
     fn flag(&mut self, name: &str, set: bool) -> Result {
         if set {
-            write!(self.f, "{}{name}", if self.any { " " } else { "" })?;
-            self.any = true;
+            write!(self.f, "{}{name}", if self.needs_separator { " " } else { "" })?;
+            self.needs_separator = true;
         }
         Ok(())
     }
 
     fn num(&mut self, name: &str, value: i64) -> Result {
-        self.add(value != 0, name, number(value))
+        self.add(value != 0, name, format_number(value))
     }
 
     fn keys(&mut self, key: &bytes::Bytes, end: &bytes::Bytes) -> Result {
-        self.add(true, "key", bytes(key))?;
-        self.add(!end.is_empty(), "end", bytes(end))
+        self.add(true, "key", format_bytes(key))?;
+        self.add(!end.is_empty(), "end", format_bytes(end))
     }
 }
 
-fn name<T: std::fmt::Debug, E>(known: std::result::Result<T, E>, raw: i32) -> String {
-    known.map_or_else(|_| raw.to_string(), |known| format!("{known:?}").to_lowercase())
+fn enum_name<T: std::fmt::Debug, E>(bindings: std::result::Result<T, E>, raw: i32) -> String {
+    bindings.map_or_else(|_| raw.to_string(), |bindings| format!("{bindings:?}").to_lowercase())
 }
 
-fn range(f: &mut Fields, r: &pb::RangeRequest) -> Result {
+fn write_range(f: &mut FieldWriter, r: &pb::RangeRequest) -> Result {
     f.keys(&r.key, &r.range_end)?;
     f.num("limit", r.limit)?;
     f.num("revision", r.revision)?;
-    f.add(r.sort_order != 0, "order", name(SortOrder::try_from(r.sort_order), r.sort_order))?;
-    f.add(r.sort_target != 0, "by", name(SortTarget::try_from(r.sort_target), r.sort_target))?;
+    f.add(r.sort_order != 0, "order", enum_name(SortOrder::try_from(r.sort_order), r.sort_order))?;
+    f.add(r.sort_target != 0, "by", enum_name(SortTarget::try_from(r.sort_target), r.sort_target))?;
     f.flag("serializable", r.serializable)?;
     f.flag("keys_only", r.keys_only)?;
     f.flag("count_only", r.count_only)?;
@@ -148,65 +148,65 @@ fn range(f: &mut Fields, r: &pb::RangeRequest) -> Result {
     f.num("max_create", r.max_create_revision)
 }
 
-fn put(f: &mut Fields, p: &pb::PutRequest) -> Result {
-    f.add(true, "key", bytes(&p.key))?;
-    f.add(!p.value.is_empty(), "value", bytes(&p.value))?;
+fn write_put(f: &mut FieldWriter, p: &pb::PutRequest) -> Result {
+    f.add(true, "key", format_bytes(&p.key))?;
+    f.add(!p.value.is_empty(), "value", format_bytes(&p.value))?;
     f.num("lease", p.lease)?;
     f.flag("prev_kv", p.prev_kv)?;
     f.flag("ignore_value", p.ignore_value)?;
     f.flag("ignore_lease", p.ignore_lease)
 }
 
-fn delete(f: &mut Fields, d: &pb::DeleteRangeRequest) -> Result {
+fn write_delete(f: &mut FieldWriter, d: &pb::DeleteRangeRequest) -> Result {
     f.keys(&d.key, &d.range_end)?;
     f.flag("prev_kv", d.prev_kv)
 }
 
-fn compare(f: &mut Formatter, c: &pb::Compare) -> Result {
-    write!(f, "{}", bytes(&c.key))?;
+fn write_compare(f: &mut Formatter, c: &pb::Compare) -> Result {
+    write!(f, "{}", format_bytes(&c.key))?;
     if !c.range_end.is_empty() {
-        write!(f, "..{}", bytes(&c.range_end))?;
+        write!(f, "..{}", format_bytes(&c.range_end))?;
     }
-    write!(f, " {} {}", name(CompareTarget::try_from(c.target), c.target), name(CompareResult::try_from(c.result), c.result))?;
+    write!(f, " {} {}", enum_name(CompareTarget::try_from(c.target), c.target), enum_name(CompareResult::try_from(c.result), c.result))?;
     match &c.target_union {
         None => write!(f, " nothing"),
-        Some(TargetUnion::Version(n)) => write!(f, " version {}", number(*n)),
-        Some(TargetUnion::CreateRevision(n)) => write!(f, " create {}", number(*n)),
-        Some(TargetUnion::ModRevision(n)) => write!(f, " mod {}", number(*n)),
-        Some(TargetUnion::Lease(n)) => write!(f, " lease {}", number(*n)),
-        Some(TargetUnion::Value(value)) => write!(f, " value {}", bytes(value)),
+        Some(TargetUnion::Version(n)) => write!(f, " version {}", format_number(*n)),
+        Some(TargetUnion::CreateRevision(n)) => write!(f, " create {}", format_number(*n)),
+        Some(TargetUnion::ModRevision(n)) => write!(f, " mod {}", format_number(*n)),
+        Some(TargetUnion::Lease(n)) => write!(f, " lease {}", format_number(*n)),
+        Some(TargetUnion::Value(value)) => write!(f, " value {}", format_bytes(value)),
     }
 }
 
-fn ops(f: &mut Formatter, ops: &[pb::RequestOp]) -> Result {
-    for (at, op) in ops.iter().enumerate() {
-        write!(f, "{}", if at > 0 { "; " } else { "" })?;
-        let mut fields = Fields { f, any: true };
+fn write_ops(f: &mut Formatter, ops: &[pb::RequestOp]) -> Result {
+    for (index, op) in ops.iter().enumerate() {
+        write!(f, "{}", if index > 0 { "; " } else { "" })?;
+        let mut fields = FieldWriter { f, needs_separator: true };
         match &op.request {
             None => fields.f.write_str("nothing")?,
-            Some(Request::RequestRange(r)) => fields.f.write_str("range").and_then(|()| range(&mut fields, r))?,
-            Some(Request::RequestPut(p)) => fields.f.write_str("put").and_then(|()| put(&mut fields, p))?,
-            Some(Request::RequestDeleteRange(d)) => fields.f.write_str("delete").and_then(|()| delete(&mut fields, d))?,
-            Some(Request::RequestTxn(t)) => txn(fields.f, t)?,
+            Some(Request::RequestRange(r)) => fields.f.write_str("range").and_then(|()| write_range(&mut fields, r))?,
+            Some(Request::RequestPut(p)) => fields.f.write_str("put").and_then(|()| write_put(&mut fields, p))?,
+            Some(Request::RequestDeleteRange(d)) => fields.f.write_str("delete").and_then(|()| write_delete(&mut fields, d))?,
+            Some(Request::RequestTxn(t)) => write_txn(fields.f, t)?,
         }
     }
     Ok(())
 }
 
-fn txn(f: &mut Formatter, t: &pb::TxnRequest) -> Result {
+fn write_txn(f: &mut Formatter, t: &pb::TxnRequest) -> Result {
     f.write_str("txn if (")?;
-    for (at, c) in t.compare.iter().enumerate() {
-        f.write_str(if at > 0 { " and " } else { "" })?;
-        compare(f, c)?;
+    for (index, c) in t.compare.iter().enumerate() {
+        f.write_str(if index > 0 { " and " } else { "" })?;
+        write_compare(f, c)?;
     }
     f.write_str(") then (")?;
-    ops(f, &t.success)?;
+    write_ops(f, &t.success)?;
     f.write_str(") else (")?;
-    ops(f, &t.failure)?;
+    write_ops(f, &t.failure)?;
     f.write_str(")")
 }
 
-fn watch(f: &mut Fields, w: &pb::WatchCreateRequest) -> Result {
+fn write_watch(f: &mut FieldWriter, w: &pb::WatchCreateRequest) -> Result {
     f.num("id", w.watch_id)?;
     f.keys(&w.key, &w.range_end)?;
     f.num("start", w.start_revision)?;
@@ -219,22 +219,22 @@ fn watch(f: &mut Fields, w: &pb::WatchCreateRequest) -> Result {
 impl Display for Call {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         if let Call::Txn(t) = self {
-            return txn(f, t);
+            return write_txn(f, t);
         }
         f.write_str(Self::KINDS[self.kind()])?;
-        let mut fields = Fields { f, any: true };
+        let mut fields = FieldWriter { f, needs_separator: true };
         match self {
-            Call::Range(r) | Call::RangeStream(r) => range(&mut fields, r),
-            Call::Put(p) => put(&mut fields, p),
-            Call::Delete(d) => delete(&mut fields, d),
-            Call::Compact(c) => fields.add(true, "revision", number(c.revision)).and_then(|()| fields.flag("physical", c.physical)),
+            Call::Range(r) | Call::RangeStream(r) => write_range(&mut fields, r),
+            Call::Put(p) => write_put(&mut fields, p),
+            Call::Delete(d) => write_delete(&mut fields, d),
+            Call::Compact(c) => fields.add(true, "revision", format_number(c.revision)).and_then(|()| fields.flag("physical", c.physical)),
             Call::Grant(g) | Call::GrantShort(g) => fields.num("id", g.id).and_then(|()| fields.add(true, "ttl", g.ttl)),
-            Call::Revoke(id) | Call::KeepAlive(id) => fields.add(true, "id", number(*id)),
-            Call::TimeToLive(t) => fields.add(true, "id", number(t.id)).and_then(|()| fields.flag("keys", t.keys)),
-            Call::Watch(stream, w) => fields.add(true, "stream", stream).and_then(|()| watch(&mut fields, w)),
+            Call::Revoke(id) | Call::KeepAlive(id) => fields.add(true, "id", format_number(*id)),
+            Call::TimeToLive(t) => fields.add(true, "id", format_number(t.id)).and_then(|()| fields.flag("keys", t.keys)),
+            Call::Watch(stream, w) => fields.add(true, "stream", stream).and_then(|()| write_watch(&mut fields, w)),
             Call::Cancel(stream, id) => fields.add(true, "stream", stream).and_then(|()| fields.add(true, "id", id)),
             Call::Progress(stream) => fields.add(true, "stream", stream),
-            Call::Leases | Call::Settle | Call::Txn(_) => Ok(()),
+            Call::Leases | Call::SyncWatches | Call::Txn(_) => Ok(()),
         }
     }
 }
@@ -242,11 +242,11 @@ impl Display for Call {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::number::CURRENT;
+    use crate::symbolic::CURRENT;
     use ::bytes::Bytes;
 
     #[test]
-    fn calls_print_what_is_not_the_default() {
+    fn display_omits_default_fields() {
         let range = pb::RangeRequest {
             key: Bytes::from_static(b"a"),
             range_end: Bytes::from_static(b"\0"),
@@ -262,9 +262,9 @@ mod tests {
             success: vec![pb::RequestOp { request: Some(Request::RequestRange(range)) }, pb::RequestOp::default()],
             failure: vec![],
         };
-        let shown =
+        let is_shown =
             r#"txn if ("a" value notequal nothing) then (range key="a" end="\x00" revision=current-1 order=9 keys_only; nothing) else ()"#;
-        assert_eq!(Call::Txn(txn).to_string(), shown);
+        assert_eq!(Call::Txn(txn).to_string(), is_shown);
         assert_eq!(Call::Cancel(1, -1).to_string(), "cancel stream=1 id=-1");
     }
 }

@@ -1,24 +1,24 @@
-//! Asks Concur and a real etcd the same, and compares what they say.
+//! A differential fuzzer that sends the same calls to Concur and to etcd, and compares the responses.
 //!
-//! A *sequence* is a few hundred calls made from a seed ([`generate`]). Each is sent to both ([`pair`]); replies, refusals with their
-//! code and text, and what watches tell must be equal, but for what the one table of [`normal`] lets differ, with a reason each. A
-//! sequence that was answered unlike is made smaller ([`shrink`]) as long as it still is, and printed with the line that sends
-//! it again.
+//! A *sequence* is a few hundred calls generated from a seed ([`generator`]). Each call goes to both servers ([`server_pair`]): etcd is the
+//! *reference* and Concur the *subject*. Responses, error codes, error messages and watch events must be equal, except where a rule in
+//! [`normalisation`] allows a difference and gives the reason. A sequence that shows a difference is shrunk ([`shrinker`]) and printed with
+//! the command that replays it.
 //!
-//! Either both are given by their endpoints, or the programs are started here (`--start`), one cluster of each for each worker. Before a
-//! sequence both are emptied and brought to one revision; started ones are now and then replaced by fresh ones, whose first revisions
-//! are a case of their own.
+//! The fuzzer either connects to given endpoints or starts both binaries (`--etcd`, `--concur`), with one cluster of each per worker.
+//! Before each sequence, both stores are emptied and brought to the same revision. Started clusters are periodically replaced, because a
+//! fresh store's first revisions are a special case.
 //!
-//! What is not compared: speed, membership, maintenance, auth, and what nobody asked two members at once.
+//! Performance, membership, maintenance, auth and concurrent writes to different members are not compared.
 
 mod call;
-mod generate;
-mod normal;
-mod number;
-mod pair;
-mod shrink;
-mod side;
-mod watch;
+mod generator;
+mod normalisation;
+mod server;
+mod server_pair;
+mod shrinker;
+mod symbolic;
+mod watch_stream;
 mod worker;
 
 use clap::Parser;
@@ -27,77 +27,77 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use worker::{Plan, Shared, Where};
+use worker::{Plan, SharedState, Targets};
 
-/// Asks Concur and a real etcd the same and compares what they say. Ends with 0 if nothing differed, 1 if something did.
+/// Sends the same calls to Concur and to etcd and compares the responses. Exits with 0 if they match and 1 if they differ.
 #[derive(Debug, Parser)]
 #[command(name = "concur-fuzz", version)]
 struct Arguments {
-    /// What every sequence is made from
+    /// Random seed of all sequences
     #[arg(long, env = "CONCUR_FUZZ_SEED", default_value_t = 1)]
     seed: u64,
-    /// Ends after so many calls
+    /// Stop after this many calls
     #[arg(long, env = "CONCUR_FUZZ_CALLS")]
     calls: Option<u64>,
-    /// Ends after so long: 90s, 2m
-    #[arg(long, env = "CONCUR_FUZZ_TIME", value_parser = time)]
+    /// Stop after this duration, such as 90s or 2m
+    #[arg(long, env = "CONCUR_FUZZ_TIME", value_parser = parse_duration)]
     time: Option<Duration>,
-    /// Only this sequence
+    /// Run only this sequence
     #[arg(long, env = "CONCUR_FUZZ_SEQUENCE")]
     sequence: Option<u64>,
-    /// Of that sequence only these calls, by their places: 3,17,18
+    /// Run only these calls of the sequence, by index: 3,17,18
     #[arg(long, env = "CONCUR_FUZZ_KEEP", value_delimiter = ',', requires = "sequence")]
     keep: Option<Vec<usize>>,
-    /// Calls in a sequence
+    /// Number of calls per sequence
     #[arg(long, env = "CONCUR_FUZZ_LENGTH", default_value_t = 200)]
     length: usize,
-    /// Differences after which to end
+    /// Stop after this many differences
     #[arg(long, env = "CONCUR_FUZZ_DIFFERENCES", default_value_t = 1)]
     differences: usize,
-    /// Starts both: the real etcd's program
+    /// The etcd binary to start
     #[arg(long, env = "CONCUR_FUZZ_ETCD", value_name = "PROGRAM", requires = "concur")]
     etcd: Option<PathBuf>,
-    /// Starts both: Concur's program
+    /// The concur binary to start
     #[arg(long, env = "CONCUR_FUZZ_CONCUR", value_name = "PROGRAM", requires = "etcd")]
     concur: Option<PathBuf>,
-    /// The strategy that Concur is started with [default: its own]
+    /// The strategy that Concur is started with [default: the server's default]
     #[arg(long, env = "CONCUR_FUZZ_STRATEGY")]
     strategy: Option<String>,
-    /// How many members Concur is started with
+    /// Number of members in the Concur cluster
     #[arg(long, env = "CONCUR_FUZZ_MEMBERS", default_value_t = 1)]
     members: usize,
-    /// Pairs of clusters that are started and asked at once
+    /// Number of cluster pairs to run in parallel
     #[arg(long, env = "CONCUR_FUZZ_WORKERS", default_value_t = 2)]
     workers: u64,
-    /// Where the started ones keep their data: a file system in memory is quickest
+    /// Data directory of the started clusters; an in-memory filesystem is fastest
     #[arg(long, env = "CONCUR_FUZZ_SCRATCH", value_name = "DIRECTORY")]
     scratch: Option<PathBuf>,
-    /// The real etcd's endpoints
+    /// Endpoints of a running etcd
     #[arg(long, env = "CONCUR_FUZZ_REFERENCE", value_name = "URL,…", value_delimiter = ',', conflicts_with = "etcd", requires = "subject")]
     reference: Vec<String>,
-    /// Concur's endpoints
+    /// Endpoints of a running Concur
     #[arg(long, env = "CONCUR_FUZZ_SUBJECT", value_name = "URL,…", value_delimiter = ',', requires = "reference")]
     subject: Vec<String>,
-    /// Prints what may differ, and why
+    /// Print the allowed differences and their reasons
     #[arg(long)]
     rules: bool,
 }
 
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let (digits, unit) = text.split_at(text.len() - text.chars().next_back().map_or(0, char::len_utf8));
-    let number: u64 = digits.parse().map_err(|_| "a number and a unit: 90s, 2m, 1h".to_owned())?;
+    let number: u64 = digits.parse().map_err(|_| "expected a number with a unit, such as 90s, 2m or 1h".to_owned())?;
     let seconds = match unit {
         "s" => 1,
         "m" => 60,
         "h" => 3600,
-        _ => return Err("the unit is s, m or h".into()),
+        _ => return Err("the unit must be s, m or h".into()),
     };
     Ok(Duration::from_secs(number.saturating_mul(seconds)))
 }
 
-fn plan(arguments: &Arguments) -> Result<Plan, String> {
-    let place = match (&arguments.etcd, &arguments.concur) {
-        (Some(etcd), Some(concur)) => Where::Started {
+fn build_plan(arguments: &Arguments) -> Result<Plan, String> {
+    let targets = match (&arguments.etcd, &arguments.concur) {
+        (Some(etcd), Some(concur)) => Targets::Started {
             etcd: etcd.clone(),
             concur: concur.clone(),
             members: arguments.members,
@@ -105,56 +105,57 @@ fn plan(arguments: &Arguments) -> Result<Plan, String> {
             scratch: arguments.scratch.clone().unwrap_or_else(std::env::temp_dir),
         },
         _ if arguments.reference.is_empty() => {
-            return Err("give two programs (--etcd, --concur) or endpoints (--reference, --subject)".into());
+            return Err("pass either two binaries (--etcd, --concur) or endpoints (--reference, --subject)".into());
         }
-        _ => Where::Running { reference: arguments.reference.clone(), subject: arguments.subject.clone() },
+        _ => Targets::Running { reference: arguments.reference.clone(), subject: arguments.subject.clone() },
     };
     Ok(Plan {
         seed: arguments.seed,
         length: arguments.length,
         calls_max: arguments.calls.unwrap_or(u64::MAX),
         time_max: arguments.time,
-        only: arguments.sequence,
+        only_sequence: arguments.sequence,
         keep: arguments.keep.clone(),
         differences_max: arguments.differences,
-        place,
+        targets,
     })
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.rules {
-        print!("{}", normal::table());
+        print!("{}", normalisation::format_rules());
         return ExitCode::SUCCESS;
     }
-    let plan = match plan(&arguments) {
+    let plan = match build_plan(&arguments) {
         Ok(plan) => plan,
-        Err(why) => {
-            eprintln!("concur-fuzz: {why}");
+        Err(reason) => {
+            eprintln!("concur-fuzz: {reason}");
             return ExitCode::from(64);
         }
     };
-    let workers = if plan.only.is_some() || matches!(plan.place, Where::Running { .. }) { 1 } else { arguments.workers.max(1) };
-    let shared = Arc::new(Shared::new(plan));
+    let workers =
+        if plan.only_sequence.is_some() || matches!(plan.targets, Targets::Running { .. }) { 1 } else { arguments.workers.max(1) };
+    let shared = Arc::new(SharedState::new(plan));
     let threads: Vec<_> = (0..workers)
         .map(|_| {
             let shared = shared.clone();
-            std::thread::spawn(move || worker::work(&shared))
+            std::thread::spawn(move || worker::run_worker(&shared))
         })
         .collect();
     let mut failed = false;
     for thread in threads {
         match thread.join() {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => {
-                eprintln!("concur-fuzz: {why}");
+            Ok(Err(reason)) => {
+                eprintln!("concur-fuzz: {reason}");
                 failed = true;
             }
             Err(_) => failed = true,
         }
     }
     println!("{}", shared.summary());
-    if shared.compared() == 0 {
+    if shared.calls_compared() == 0 {
         eprintln!("concur-fuzz: nothing was compared");
         failed = true;
     }
@@ -166,11 +167,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_consistent_and_times_are_read() {
+    fn arguments_are_consistent_and_durations_parse() {
         use clap::CommandFactory;
         Arguments::command().debug_assert();
-        assert_eq!(time("2m"), Ok(Duration::from_secs(120)));
-        assert_eq!(time("90s"), Ok(Duration::from_secs(90)));
-        assert!(time("90").is_err() && time("").is_err() && time("m").is_err());
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse_duration("90s"), Ok(Duration::from_secs(90)));
+        assert!(parse_duration("90").is_err() && parse_duration("").is_err() && parse_duration("m").is_err());
     }
 }

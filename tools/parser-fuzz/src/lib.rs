@@ -27,6 +27,6 @@ pub fn write_seeds(run: fn(&[u8]) -> bool, seeds: fn() -> Vec<Vec<u8>>) {
     for (number, seed) in seeds().iter().enumerate() {
         let path = corpus.join(format!("seed-{number}"));
         std::fs::write(&path, seed).unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
-        assert!(run(seed), "the parser refuses {}: update the target to the current format", path.display());
+        assert!(run(seed), "the parser rejects {}: update the target to the current format", path.display());
     }
 }

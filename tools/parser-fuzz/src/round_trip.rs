@@ -35,7 +35,7 @@ pub fn check_envelope(bytes: &Bytes) -> bool {
         return false;
     };
     assert_eq!(group, Some(envelope.group));
-    assert_eq!(entries.as_ref(), if let Body::State(chunk) = &envelope.body { Some(&chunk.entries) } else { None });
+    assert_eq!(entries.as_ref(), if let Body::SnapshotChunk(chunk) = &envelope.body { Some(&chunk.entries) } else { None });
     assert_eq!(Envelope::decode(&envelope.encode()), Ok(envelope));
     true
 }

@@ -1,4 +1,4 @@
-//! Loading an image into the key-value store, and commands that produce a varied one.
+//! Loads a snapshot into the key-value store, and provides commands that produce a varied one.
 
 use bytes::Bytes;
 use concur_core::{Corrupt, StateMachine};
@@ -11,7 +11,7 @@ pub fn empty(ordering: Ordering) -> Kv {
     Kv::new(Config { ordering, ..Config::default() })
 }
 
-/// Loads an image. Both loaders must agree, and the loaded store must serve requests and produce an image that loads again.
+/// Loads a snapshot. Both loaders must agree, and the loaded store must serve requests and produce a snapshot that loads again.
 pub fn check_image(ordering: Ordering, image: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
     let (mut kv, mut received) = (empty(ordering), empty(ordering));
     let mut loader = received.loader();
@@ -20,7 +20,7 @@ pub fn check_image(ordering: Ordering, image: Vec<(Bytes, Bytes)>) -> Result<(),
     assert_eq!(at_once.is_ok(), in_parts.is_ok(), "the loaders disagree: {at_once:?}, {in_parts:?}");
     at_once?;
     assert_eq!(kv.digest(), received.digest());
-    empty(ordering).load(&mut kv.image()).expect("the image of a loaded store loads");
+    empty(ordering).load(&mut kv.image()).expect("the snapshot of a loaded store loads");
     kv.answer(&Query::Status);
     kv.answer(&Query::HashAt { revision: Revision::CURRENT });
     for command in commands().iter().chain([&Command::Compact { revision: kv.revision() }]) {

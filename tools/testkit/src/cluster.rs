@@ -279,7 +279,7 @@ impl Cluster {
         self.retry(async || kv.put(request.clone()).await).await.into_inner().header.unwrap().revision
     }
 
-    /// Returns a member's first answer to a range request.
+    /// Retries a range request on a member until it succeeds.
     pub async fn range(&self, i: usize, request: pb::RangeRequest) -> pb::RangeResponse {
         let mut kv = grpc::kv_client(self.client(i));
         self.retry(async || kv.range(request.clone()).await).await.into_inner()

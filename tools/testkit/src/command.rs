@@ -24,8 +24,8 @@ pub trait CommandExt {
     /// Runs the command with `-o json`, asserts that it succeeds, and parses its output.
     fn json(&mut self) -> serde_json::Value;
 
-    /// Runs the command and calls [`assert_refused`].
-    fn refused(&mut self, code: i32, fragments: &[&str]);
+    /// Runs the command and calls [`assert_fails_with`].
+    fn fails_with(&mut self, code: i32, fragments: &[&str]);
 
     /// The same command behind a wrapper that executes its arguments, such as `ip netns exec NAME`.
     fn wrapped(&self, wrapper: &[&str]) -> Command;
@@ -50,8 +50,8 @@ impl CommandExt for Command {
     }
 
     #[track_caller]
-    fn refused(&mut self, code: i32, fragments: &[&str]) {
-        assert_refused(&self.output().unwrap(), code, fragments);
+    fn fails_with(&mut self, code: i32, fragments: &[&str]) {
+        assert_fails_with(&self.output().unwrap(), code, fragments);
     }
 
     fn wrapped(&self, wrapper: &[&str]) -> Command {
@@ -69,7 +69,7 @@ impl CommandExt for Command {
 
 /// Asserts that a command exited with `code` and wrote each fragment to standard error.
 #[track_caller]
-pub fn assert_refused(output: &Output, code: i32, fragments: &[&str]) {
+pub fn assert_fails_with(output: &Output, code: i32, fragments: &[&str]) {
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{stderr}");
     for fragment in fragments {

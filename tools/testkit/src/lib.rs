@@ -1,4 +1,4 @@
-//! Internal: what Concur's tests need to run real processes.
+//! Internal: helpers for tests that run real processes.
 //!
 //! A [`Cluster`] starts, kills, pauses and partitions members of Concur or etcd. A [`Process`] is a single server with a log file.
 //! [`free_address`] picks ports without races between processes, and [`wait_for`] and [`wait_until!`] poll a condition with a deadline.
@@ -18,7 +18,7 @@ mod temp_dir;
 mod wait;
 
 pub use cluster::{Cluster, Server};
-pub use command::{CommandExt, assert_refused, clean_command, text};
+pub use command::{CommandExt, assert_fails_with, clean_command, text};
 pub use network::Network;
 pub use ports::free_address;
 pub use process::Process;

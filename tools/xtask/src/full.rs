@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 struct Part {
     name: &'static str,
-    /// What the count counts, its default, and its value with `--quick`.
+    /// The count's unit, its default, and its value with `--quick`.
     count: Option<(&'static str, u64, u64)>,
     run: fn(&Options) -> Result<()>,
 }
@@ -169,7 +169,7 @@ fn upgrade(options: &Options) -> Result<()> {
         }
     }
     run_parallel(2, upgrades)?;
-    // This release builds every answer in full.
+    // This release builds every response in memory, without a size limit.
     let unbounded = released::build_program("0458f46")?;
     script("tests/released/large_requests.py").arg(unbounded).arg(new).run()
 }
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_arguments_are_refused() {
+    fn invalid_arguments_are_rejected() {
         for arguments in [&["swep"][..], &["sweep=0"], &["sweep=many"], &["api=3"], &["sweep", "--resume"], &["defects", "--only"]] {
             assert!(counts(arguments).is_err(), "{arguments:?}");
         }

@@ -26,7 +26,7 @@ const PACKAGES: [(&str, &str); 15] = [
     ("timeout", "coreutils"),
 ];
 
-/// Installs those of the programs that are not on the path.
+/// Installs any of the programs that are not on `PATH`.
 pub(crate) fn require(programs: &[&str]) -> Result<()> {
     let package = |program: &&str| PACKAGES.iter().find(|(name, _)| name == program).expect("the program is in PACKAGES").1;
     install(&programs.iter().filter(|program| !is_on_path(program)).map(package).collect::<Vec<_>>().join(" "))

@@ -1,25 +1,25 @@
-//! `concur check --latency`: each strategy's commit latencies by site, beside the closed form and what papers printed.
+//! `concur check --latency`: each strategy's commit latency per site, next to the closed form and published figures.
 
 use super::topology;
-use crate::exit::{Exit, Failure, Outcome, Tone, say};
-use crate::output::{Output, Table};
+use crate::exit::{Exit, Failure, MessageKind, Outcome, print_message};
+use crate::output::{OutputArgs, Table};
 use concur_core::Strategy;
 use concur_sim::latency::{PUBLISHED, Topology, attempt};
-use concur_sim::literature::{Line, Printed, compare, exceptions, printed, tolerance};
+use concur_sim::literature::{Line, PublishedLatency, compare, exceptions, printed, tolerance};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-/// Measures the strategies over one table of round trips, or over every published one.
-pub(super) fn run(strategies: &[Strategy], file: Option<&Path>, regions: &[String], output: &Output) -> Outcome {
+/// Measures the strategies on the given topology, or on every published one.
+pub(super) fn run(strategies: &[Strategy], file: Option<&Path>, regions: &[String], output: &OutputArgs) -> Outcome {
     let mut tables = Vec::new();
-    for (name, topology) in topologies(file, regions)? {
+    for (name, topology) in load_topologies(file, regions)? {
         let printed = printed(&name);
         let mut lines = Vec::new();
         for &strategy in strategies {
-            match measured(strategy, &topology, &printed) {
+            match measure(strategy, &topology, &printed) {
                 Some(measured) => lines.extend(measured),
-                None => say(Tone::Note, &format!("{name}: {} is left out: {UNANSWERED}", strategy.traits.title)),
+                None => print_message(MessageKind::Note, &format!("{name}: skipping {}: {TIMED_OUT_HINT}", strategy.traits.title)),
             }
         }
         if lines.is_empty() {
@@ -27,40 +27,42 @@ pub(super) fn run(strategies: &[Strategy], file: Option<&Path>, regions: &[Strin
         }
         tables.push((name, topology, lines));
     }
-    let value = Value::Array(tables.iter().map(|(name, _, lines)| value(name, lines)).collect());
-    output.show(&value, |_| tables.iter().map(|(name, topology, lines)| text(name, topology, lines)).collect::<Vec<_>>().join("\n"))
+    let value = Value::Array(tables.iter().map(|(name, _, lines)| latencies_json(name, lines)).collect());
+    output.print(&value, |_| {
+        tables.iter().map(|(name, topology, lines)| latencies_text(name, topology, lines)).collect::<Vec<_>>().join("\n")
+    })
 }
 
-const UNANSWERED: &str = "over these round trips its writes take longer than the simulator's clients wait. Try shorter ones or fewer sites";
+const TIMED_OUT_HINT: &str = "its writes time out in the simulator with these round trips; try shorter round trips or fewer sites";
 
-/// How long one strategy may be measured. It takes a second or so, but over some distances replicas that compete never get on.
-const TIME_MAX: Duration = Duration::from_secs(60);
+/// The time limit for measuring one strategy. It usually takes about a second, but competing replicas livelock on some topologies.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Measures a strategy; nothing if its writes are not answered.
-fn measured(strategy: Strategy, topology: &Topology, printed: &[Printed]) -> Option<Vec<Line>> {
-    let (tell, told) = std::sync::mpsc::channel();
+/// Measures a strategy. Returns `None` if its writes time out.
+fn measure(strategy: Strategy, topology: &Topology, printed: &[PublishedLatency]) -> Option<Vec<Line>> {
+    let (sender, receiver) = std::sync::mpsc::channel();
     let (topology, printed) = (topology.clone(), printed.to_vec());
-    std::thread::spawn(move || tell.send(attempt(|| compare(strategy, &topology, &printed))));
-    told.recv_timeout(TIME_MAX).ok()?.ok()
+    std::thread::spawn(move || sender.send(attempt(|| compare(strategy, &topology, &printed))));
+    receiver.recv_timeout(MEASURE_TIMEOUT).ok()?.ok()
 }
 
-fn topologies(file: Option<&Path>, regions: &[String]) -> Outcome<Vec<(String, Topology)>> {
+fn load_topologies(file: Option<&Path>, regions: &[String]) -> Outcome<Vec<(String, Topology)>> {
     if !regions.is_empty() {
-        return Ok(vec![topology::of_regions(regions)?]);
+        return Ok(vec![topology::from_regions(regions)?]);
     }
     if let Some(path) = file {
         return Ok(vec![(path.display().to_string(), topology::read(path, topology::SITES_MAX)?)]);
     }
     let published = |(name, csv): &(&str, &str)| Ok(((*name).to_owned(), Topology::parse(csv)?));
     let published = PUBLISHED.iter().map(published).collect::<Result<_, String>>();
-    published.map_err(|why| Failure::new(Exit::Failure, format!("a published table cannot be read: {why}")))
+    published.map_err(|error| Failure::new(Exit::Failure, format!("cannot parse a published table: {error}")))
 }
 
 fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-fn value(name: &str, lines: &[Line]) -> Value {
+fn latencies_json(name: &str, lines: &[Line]) -> Value {
     let line = |line: &Line| {
         let printed = line.printed.as_ref();
         json!({
@@ -79,33 +81,43 @@ fn value(name: &str, lines: &[Line]) -> Value {
     json!({ "topology": name, "latencies": lines.iter().map(line).collect::<Vec<_>>() })
 }
 
-fn text(name: &str, topology: &Topology, lines: &[Line]) -> String {
-    let show = |duration: Duration| format!("{:.0}", millis(duration));
-    let beside = |line: &Line, contended| line.beside(contended).map(|(_, printed)| show(printed)).unwrap_or_else(|| "-".into());
-    let headings = ["STRATEGY", "LEADER", "SITE", "ALONE", "CLOSED FORM", "PRINTED", "CONTENDED COMMIT", "PRINTED", "CONTENDED ANSWER"];
-    let mut table = Table::new(&headings);
+fn latencies_text(name: &str, topology: &Topology, lines: &[Line]) -> String {
+    let format_ms = |duration: Duration| format!("{:.0}", millis(duration));
+    let published_cell = |line: &Line, contended| {
+        line.measured_and_published(contended).map(|(_, printed)| format_ms(printed)).unwrap_or_else(|| "-".into())
+    };
+    let headers = ["STRATEGY", "LEADER", "SITE", "ALONE", "CLOSED FORM", "PRINTED", "CONTENDED COMMIT", "PRINTED", "CONTENDED ANSWER"];
+    let mut table = Table::new(&headers);
     for line in lines {
         table.row([
             line.strategy.to_owned(),
             line.leader.clone().unwrap_or_else(|| "-".into()),
             line.site.clone(),
-            show(line.alone),
-            show(line.closed_form),
-            beside(line, false),
-            show(line.committed),
-            beside(line, true),
-            show(line.answered),
+            format_ms(line.alone),
+            format_ms(line.closed_form),
+            published_cell(line, false),
+            format_ms(line.committed),
+            published_cell(line, true),
+            format_ms(line.answered),
         ]);
     }
-    format!("{name}: milliseconds from a client's request, medians\n{}{}", table.text(), remarks(name, topology, lines))
+    format!("{name}: median latency from the client's request, in milliseconds\n{}{}", table.text(), deviation_notes(name, topology, lines))
 }
 
-/// Why cells differ from the published figures by more than is tolerated.
-fn remarks(name: &str, topology: &Topology, lines: &[Line]) -> String {
-    let far = exceptions().into_iter().filter(|far| far.topology == name && lines.iter().any(|line| line.strategy == far.strategy));
-    let remark = |far: concur_sim::literature::Exception| {
-        let which = if far.contended { "contended" } else { "alone" };
-        format!("more than {} % from what is printed: {} at {}, {which}: {}\n", tolerance(topology), far.strategy, far.site, far.why)
+/// Explains the cells that differ from the published figures by more than the tolerance.
+fn deviation_notes(name: &str, topology: &Topology, lines: &[Line]) -> String {
+    let deviation = exceptions()
+        .into_iter()
+        .filter(|deviation| deviation.topology == name && lines.iter().any(|line| line.strategy == deviation.strategy));
+    let format_note = |deviation: concur_sim::literature::Exception| {
+        let mode = if deviation.contended { "contended" } else { "alone" };
+        format!(
+            "more than {} % off the published figure: {} at {}, {mode}: {}\n",
+            tolerance(topology),
+            deviation.strategy,
+            deviation.site,
+            deviation.why
+        )
     };
-    far.map(remark).collect()
+    deviation.map(format_note).collect()
 }

@@ -1,20 +1,20 @@
-//! The values of a system, one by one, under the names that they have in a file.
+//! Flattens a system into settings, keyed by their TOML paths.
 
 use concur::{Execution, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Security, System, Transport, Volume};
 use std::time::Duration;
 
-/// Names and values, as the file would have them.
+/// Returns each setting's path and its value in TOML syntax.
 pub(crate) fn values(system: &System) -> Vec<(String, String)> {
     let mut values = Vec::new();
     let mut set = |name: String, value: String| values.push((name, value));
-    top(system, &mut set);
-    numbers(system, &mut set);
+    system_settings(system, &mut set);
+    limit_settings(system, &mut set);
     for (name, region) in &system.regions {
         set(format!("regions.{name}.jurisdiction"), quoted(&region.jurisdiction));
     }
-    system.links.iter().enumerate().for_each(|(i, item)| link(i, item, &mut set));
-    system.members.iter().enumerate().for_each(|(i, item)| member(i, item, &mut set));
-    system.namespaces.iter().enumerate().for_each(|(i, item)| namespace(i, item, system, &mut set));
+    system.links.iter().enumerate().for_each(|(i, item)| link_settings(i, item, &mut set));
+    system.members.iter().enumerate().for_each(|(i, item)| member_settings(i, item, &mut set));
+    system.namespaces.iter().enumerate().for_each(|(i, item)| namespace_settings(i, item, system, &mut set));
     values
 }
 
@@ -22,25 +22,25 @@ fn quoted(text: &str) -> String {
     format!("\"{text}\"")
 }
 
-fn duration(duration: Duration) -> String {
+fn format_duration(duration: Duration) -> String {
     format!("\"{duration:?}\"")
 }
 
-fn list(texts: &[String]) -> String {
+fn format_list(texts: &[String]) -> String {
     format!("{texts:?}")
 }
 
-fn order(order: Order) -> String {
+fn format_order(order: Order) -> String {
     quoted(match order {
         Order::Total => "total",
         Order::PerKey => "per-key",
     })
 }
 
-fn top(system: &System, set: &mut impl FnMut(String, String)) {
+fn system_settings(system: &System, set: &mut impl FnMut(String, String)) {
     set("system.quorum_size".into(), system.quorum_size.to_string());
     set("system.decision_making".into(), quoted(system.decision_making.0.traits.name));
-    set("system.lead".into(), list(&system.lead));
+    set("system.lead".into(), format_list(&system.lead));
     let execution = match system.execution {
         Execution::OnCommit => "on-commit",
     };
@@ -50,7 +50,7 @@ fn top(system: &System, set: &mut impl FnMut(String, String)) {
         PeerManagement::Dynamic => "dynamic",
     };
     set("system.peer_management".into(), quoted(management));
-    set("system.order".into(), order(system.order));
+    set("system.order".into(), format_order(system.order));
     set("system.data_dir".into(), quoted(&system.data_dir.display().to_string()));
     set("system.cluster_token".into(), quoted(&system.cluster_token));
     match system.network {
@@ -71,12 +71,12 @@ fn top(system: &System, set: &mut impl FnMut(String, String)) {
     }
 }
 
-fn numbers(system: &System, set: &mut impl FnMut(String, String)) {
+fn limit_settings(system: &System, set: &mut impl FnMut(String, String)) {
     let (timeouts, limits) = (&system.timeouts, &system.limits);
     for (name, value) in
         [("heartbeat", timeouts.heartbeat), ("election", timeouts.election), ("request", timeouts.request), ("stop", timeouts.stop)]
     {
-        set(format!("timeouts.{name}"), duration(value));
+        set(format!("timeouts.{name}"), format_duration(value));
     }
     for (name, value) in [
         ("request_bytes_max", limits.request_bytes_max as u64),
@@ -91,16 +91,16 @@ fn numbers(system: &System, set: &mut impl FnMut(String, String)) {
         set(format!("limits.{name}"), value.to_string());
     }
     if let Some(latency) = system.goals.write_latency {
-        set("goals.write_latency".into(), duration(latency));
+        set("goals.write_latency".into(), format_duration(latency));
     }
     set("goals.regions_lost".into(), system.goals.regions_lost.to_string());
     set("etcd.namespace".into(), quoted(&system.etcd_namespace));
     set("security.insecure".into(), system.insecure.to_string());
-    security(&system.security, set);
+    security_settings(&system.security, set);
 }
 
-fn security(security: &Security, set: &mut impl FnMut(String, String)) {
-    set("security.cipher_suites".into(), list(&security.rules.cipher_suites));
+fn security_settings(security: &Security, set: &mut impl FnMut(String, String)) {
+    set("security.cipher_suites".into(), format_list(&security.rules.cipher_suites));
     set("security.tls_version_min".into(), quoted(security.rules.version_min.name()));
     set("security.tls_version_max".into(), quoted(security.rules.version_max.name()));
     set("security.self_signed_years".into(), security.self_signed_years.to_string());
@@ -118,30 +118,30 @@ fn security(security: &Security, set: &mut impl FnMut(String, String)) {
         }
         set(format!("security.{side}.client_cert_auth"), tls.client_cert_auth.to_string());
         set(format!("security.{side}.auto"), tls.auto.to_string());
-        set(format!("security.{side}.allowed_names"), list(&tls.allowed_names));
-        set(format!("security.{side}.allowed_hosts"), list(&tls.allowed_hosts));
+        set(format!("security.{side}.allowed_names"), format_list(&tls.allowed_names));
+        set(format!("security.{side}.allowed_hosts"), format_list(&tls.allowed_hosts));
     }
 }
 
-fn link(i: usize, link: &Link, set: &mut impl FnMut(String, String)) {
-    set(format!("link[{i}].between"), list(&[link.between.0.clone(), link.between.1.clone()]));
-    set(format!("link[{i}].round_trip"), duration(link.round_trip));
+fn link_settings(i: usize, link: &Link, set: &mut impl FnMut(String, String)) {
+    set(format!("link[{i}].between"), format_list(&[link.between.0.clone(), link.between.1.clone()]));
+    set(format!("link[{i}].round_trip"), format_duration(link.round_trip));
 }
 
-fn member(i: usize, member: &Member, set: &mut impl FnMut(String, String)) {
+fn member_settings(i: usize, member: &Member, set: &mut impl FnMut(String, String)) {
     for (name, value) in [("name", &member.name), ("region", &member.region), ("peer", &member.peer), ("client", &member.client)] {
         set(format!("members[{i}].{name}"), quoted(value));
     }
     set(format!("members[{i}].weight"), member.weight.to_string());
 }
 
-fn namespace(i: usize, namespace: &Namespace, system: &System, set: &mut impl FnMut(String, String)) {
+fn namespace_settings(i: usize, namespace: &Namespace, system: &System, set: &mut impl FnMut(String, String)) {
     let decision_making = namespace.decision_making.unwrap_or(system.decision_making);
     for (name, value) in [
         ("name", quoted(&namespace.name)),
         ("decision_making", quoted(decision_making.0.traits.name)),
-        ("order", order(namespace.order)),
-        ("members", list(&namespace.members)),
+        ("order", format_order(namespace.order)),
+        ("members", format_list(&namespace.members)),
         ("reads", quoted(&namespace.read_level().to_string())),
         ("jurisdiction", quoted(&namespace.jurisdiction)),
     ] {

@@ -1,4 +1,4 @@
-//! The tour: what is shown, measured and checked.
+//! The demo's scripted tour: write, kill a node, restart it, and verify that no acknowledged write is lost.
 
 use super::client::Client;
 use super::nodes::Nodes;
@@ -12,54 +12,53 @@ use std::io::IsTerminal;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// How long any one thing may take before its line does not hold.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long one call of the tour may take.
-const CALL_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a writer waits before it turns to another node.
-const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
+/// The time after which a step counts as failed.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after which a writer switches to another node.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITERS: usize = 4;
-/// Between two writes of one writer: the tour shows what is lost, not how much is possible.
+/// The pause between a writer's writes. The tour demonstrates durability, not throughput.
 const WRITER_PAUSE: Duration = Duration::from_millis(2);
-/// Writes that are acknowledged before the kill, while one is away, and after it came back.
-const WRITES_EACH: usize = 300;
+/// The number of writes to acknowledge in each phase: before the kill, while the node is down, and after its restart.
+const WRITES_PER_PHASE: usize = 300;
 const PREFIX: &str = "demo/";
 
-/// Everything that was acknowledged.
-type Acknowledged = Rc<RefCell<BTreeMap<Bytes, Bytes>>>;
+/// All acknowledged keys and values.
+type AcknowledgedWrites = Rc<RefCell<BTreeMap<Bytes, Bytes>>>;
 
 struct Tour<'n> {
     nodes: &'n Rc<RefCell<Nodes>>,
     clients: Vec<Client>,
-    held: bool,
+    passed: bool,
 }
 
-/// Shows everything; returns whether every line held.
+/// Runs the tour. Returns whether every check passed.
 pub(super) async fn run(nodes: &Rc<RefCell<Nodes>>, strategy: Strategy) -> Outcome<bool> {
-    let clients = nodes.borrow().nodes.iter().map(|node| Client::new(node.client_port, CALL_TIME_MAX)).collect();
-    let mut tour = Tour { nodes, clients, held: true };
-    tour.nodes_line(strategy).await?;
+    let clients = nodes.borrow().nodes.iter().map(|node| Client::new(node.client_port, CALL_TIMEOUT)).collect();
+    let mut tour = Tour { nodes, clients, passed: true };
+    tour.report_nodes(strategy).await?;
     tour.put_and_get().await?;
-    let acknowledged = Acknowledged::default();
-    let writers = tour.writers(&acknowledged);
+    let acknowledged = AcknowledgedWrites::default();
+    let writers = tour.spawn_writers(&acknowledged);
     tour.wait_for_writes(&acknowledged).await;
     let victim = tour.kill(strategy).await?;
-    tour.put_again(victim, strategy).await?;
+    tour.put_after_failure(victim, strategy).await?;
     tour.wait_for_writes(&acknowledged).await;
     nodes.borrow_mut().spawn(victim)?;
     tour.wait_for_leader(victim).await?;
     tour.wait_for_writes(&acknowledged).await;
     writers.iter().for_each(tokio::task::JoinHandle::abort);
     for writer in writers {
-        // Aborted is how it ends.
+        // The writer was aborted, so the error is expected.
         drop(writer.await);
     }
     tour.verify(victim, &acknowledged).await?;
-    Ok(tour.held)
+    Ok(tour.passed)
 }
 
-/// What to do with the cluster.
-pub(super) fn invite(nodes: &Nodes) {
+/// Prints commands to try on the running cluster.
+pub(super) fn print_next_steps(nodes: &Nodes) {
     let port = nodes.nodes[0].client_port;
     let endpoint = if port == 2379 { String::new() } else { format!(" --endpoints 127.0.0.1:{port}") };
     let last = nodes.nodes.last().map_or("n3", |node| node.name.as_str());
@@ -70,71 +69,71 @@ pub(super) fn invite(nodes: &Nodes) {
 }
 
 impl Tour<'_> {
-    fn line(&mut self, holds: bool, text: &str) -> Outcome {
-        self.held &= holds;
-        mark(if holds { "✓" } else { "✗" }, if holds { "32" } else { "31" }, text)
+    fn report_check(&mut self, passed: bool, text: &str) -> Outcome {
+        self.passed &= passed;
+        print_marked(if passed { "✓" } else { "✗" }, if passed { "32" } else { "31" }, text)
     }
 
     fn name(&self, i: usize) -> String {
         self.nodes.borrow().nodes[i].name.clone()
     }
 
-    async fn nodes_line(&mut self, strategy: Strategy) -> Outcome {
+    async fn report_nodes(&mut self, strategy: Strategy) -> Outcome {
         let count = self.clients.len();
         for i in 0..count {
             self.wait_for_leader(i).await?;
         }
-        let place = |(i, node): (usize, &super::nodes::Node)| match i {
+        let format_node = |(i, node): (usize, &super::nodes::Node)| match i {
             0 => format!("{} 127.0.0.1:{}", node.name, node.client_port),
             _ => format!("{} :{}", node.name, node.client_port),
         };
-        let places = self.nodes.borrow().nodes.iter().enumerate().map(place).collect::<Vec<_>>().join("   ");
-        self.line(true, &format!("{count} nodes   {places}      {} · majority of {count}", strategy.traits.name))
+        let addresses = self.nodes.borrow().nodes.iter().enumerate().map(format_node).collect::<Vec<_>>().join("   ");
+        self.report_check(true, &format!("{count} nodes   {addresses}      {} · majority of {count}", strategy.traits.name))
     }
 
-    /// Waits until a node knows who leads, or stands for it.
+    /// Waits until a node reports a leader, or its stand-in in a leaderless strategy.
     async fn wait_for_leader(&mut self, i: usize) -> Outcome {
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             if self.clients[i].status().await.is_ok_and(|status| status.leader != 0) {
                 return Ok(());
             }
-            let ended = !self.nodes.borrow_mut().is_running(i);
-            if ended || Instant::now() > until {
-                let why = if ended { "ended" } else { "is not ready" };
-                let lines = self.nodes.borrow().last_lines(i);
-                return Err(Failure::new(Exit::Failure, format!("{} {why}; its last lines:\n{lines}", self.name(i))));
+            let has_exited = !self.nodes.borrow_mut().is_running(i);
+            if has_exited || Instant::now() > deadline {
+                let state = if has_exited { "ended" } else { "is not ready" };
+                let lines = self.nodes.borrow().log_tail(i);
+                return Err(Failure::new(Exit::Failure, format!("{} {state}; the end of its log:\n{lines}", self.name(i))));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
     async fn put_and_get(&mut self) -> Outcome {
-        let began = Instant::now();
+        let start = Instant::now();
         let put = self.clients[0].put("hello", "world").await;
-        let took = millis(began.elapsed());
+        let elapsed = format_millis(start.elapsed());
         match put {
-            Ok(revision) => self.line(true, &format!("put hello=world        {took}   revision {revision}"))?,
-            Err(status) => self.line(false, &format!("put hello=world: {}", status.message()))?,
+            Ok(revision) => self.report_check(true, &format!("put hello=world        {elapsed}   revision {revision}"))?,
+            Err(status) => self.report_check(false, &format!("put hello=world: {}", status.message()))?,
         }
-        let began = Instant::now();
-        let got = self.clients[0].get("hello").await;
-        let took = millis(began.elapsed());
-        match got {
+        let start = Instant::now();
+        let result = self.clients[0].get("hello").await;
+        let elapsed = format_millis(start.elapsed());
+        match result {
             Ok(Some(value)) if value == "world" => {
                 let name = self.name(0);
-                self.line(true, &format!("get hello → world      {took}   strong, served by {name}"))
+                self.report_check(true, &format!("get hello → world      {elapsed}   strong, served by {name}"))
             }
-            Ok(value) => self.line(false, &format!("get hello → {value:?} instead of world")),
-            Err(status) => self.line(false, &format!("get hello: {}", status.message())),
+            Ok(value) => self.report_check(false, &format!("get hello → {value:?} instead of world")),
+            Err(status) => self.report_check(false, &format!("get hello: {}", status.message())),
         }
     }
 
-    /// Clients that write all the time, each to the node it finds, and note what was acknowledged.
-    fn writers(&self, acknowledged: &Acknowledged) -> Vec<tokio::task::JoinHandle<()>> {
+    /// Spawns clients that write continuously, fail over between nodes and record the acknowledged writes.
+    fn spawn_writers(&self, acknowledged: &AcknowledgedWrites) -> Vec<tokio::task::JoinHandle<()>> {
         let ports: Vec<u16> = self.nodes.borrow().nodes.iter().map(|node| node.client_port).collect();
         let writer = |w: usize| {
-            let mut clients: Vec<Client> = ports.iter().map(|&port| Client::new(port, WRITE_TIME_MAX)).collect();
+            let mut clients: Vec<Client> = ports.iter().map(|&port| Client::new(port, WRITE_TIMEOUT)).collect();
             let acknowledged = acknowledged.clone();
             tokio::task::spawn_local(async move {
                 let mut at = w % clients.len();
@@ -142,7 +141,7 @@ impl Tour<'_> {
                     let (key, value) = (format!("{PREFIX}{w}/{n:08}"), format!("{w}-{n}"));
                     match clients[at].put(&key, &value).await {
                         Ok(_) => drop(acknowledged.borrow_mut().insert(key.into(), value.into())),
-                        // It may be there or not: nothing was promised.
+                        // The write was not acknowledged, so it may or may not be applied.
                         Err(_) => at = (at + 1) % clients.len(),
                     }
                     tokio::time::sleep(WRITER_PAUSE).await;
@@ -152,15 +151,15 @@ impl Tour<'_> {
         (0..WRITERS).map(writer).collect()
     }
 
-    async fn wait_for_writes(&self, acknowledged: &Acknowledged) {
-        let enough = acknowledged.borrow().len() + WRITES_EACH;
-        let until = Instant::now() + PATIENCE;
-        while acknowledged.borrow().len() < enough && Instant::now() < until {
+    async fn wait_for_writes(&self, acknowledged: &AcknowledgedWrites) {
+        let target = acknowledged.borrow().len() + WRITES_PER_PHASE;
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while acknowledged.borrow().len() < target && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Kills the leader, or the first where nobody leads.
+    /// Kills the leader, or the first node if there is no leader.
     async fn kill(&mut self, strategy: Strategy) -> Outcome<usize> {
         let mut leader = None;
         for i in 0..self.clients.len() {
@@ -176,27 +175,27 @@ impl Tour<'_> {
             return Err(Failure::new(Exit::Failure, format!("{name} could not be killed")));
         };
         let role = if leader.is_some() { "leader, " } else { "" };
-        mark("✗", "33", &format!("kill -9 {name} ({role}pid {pid})"))?;
+        print_marked("✗", "33", &format!("kill -9 {name} ({role}pid {pid})"))?;
         Ok(victim)
     }
 
-    /// Writes through the nodes that are left until one acknowledges.
-    async fn put_again(&mut self, victim: usize, strategy: Strategy) -> Outcome {
-        let began = Instant::now();
+    /// Retries a write on the surviving nodes until one acknowledges it.
+    async fn put_after_failure(&mut self, victim: usize, strategy: Strategy) -> Outcome {
+        let start = Instant::now();
         let others: Vec<usize> = (0..self.clients.len()).filter(|&i| i != victim).collect();
         for i in others.iter().cycle() {
             let Err(status) = self.clients[*i].put("hello", "again").await else { break };
-            if began.elapsed() > PATIENCE {
-                return self.line(false, &format!("put hello=again: {}", status.message()));
+            if start.elapsed() > STEP_TIMEOUT {
+                return self.report_check(false, &format!("put hello=again: {}", status.message()));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let gap = began.elapsed().as_millis().max(1);
-        let next = if strategy.traits.has_leader { self.leader_among(&others).await } else { "nobody leads".into() };
-        self.line(true, &format!("put hello=again        writes were unavailable for {gap} ms · {next}"))
+        let downtime_ms = start.elapsed().as_millis().max(1);
+        let next = if strategy.traits.has_leader { self.describe_leader(&others).await } else { "leaderless".into() };
+        self.report_check(true, &format!("put hello=again        writes were unavailable for {downtime_ms} ms · {next}"))
     }
 
-    async fn leader_among(&mut self, nodes: &[usize]) -> String {
+    async fn describe_leader(&mut self, nodes: &[usize]) -> String {
         for &i in nodes {
             if self.clients[i].status().await.is_ok_and(|s| s.header.is_some_and(|h| h.member_id == s.leader)) {
                 return format!("{} leads", self.name(i));
@@ -205,32 +204,32 @@ impl Tour<'_> {
         "the next leader is not known yet".into()
     }
 
-    /// Looks on every node for every write that was acknowledged.
-    async fn verify(&mut self, victim: usize, acknowledged: &Acknowledged) -> Outcome {
-        let wanted = acknowledged.borrow().clone();
-        let mut there = wanted.len();
-        let mut lacking = String::new();
+    /// Checks that every node has every acknowledged write.
+    async fn verify(&mut self, victim: usize, acknowledged: &AcknowledgedWrites) -> Outcome {
+        let expected = acknowledged.borrow().clone();
+        let mut present_min = expected.len();
+        let mut missing = String::new();
         for i in 0..self.clients.len() {
-            let found = self.found(i, &wanted).await;
-            if found < wanted.len() && lacking.is_empty() {
-                lacking = format!("; {} lacks {}", self.name(i), wanted.len() - found);
+            let found = self.count_present(i, &expected).await;
+            if found < expected.len() && missing.is_empty() {
+                missing = format!("; {} lacks {}", self.name(i), expected.len() - found);
             }
-            there = there.min(found);
+            present_min = present_min.min(found);
         }
-        let holds = there == wanted.len() && !wanted.is_empty();
+        let passed = present_min == expected.len() && !expected.is_empty();
         let (name, count) = (self.name(victim), self.clients.len());
-        let counts = format!("{} of {}{lacking}", thousands(there), thousands(wanted.len()));
-        let claim = if holds { "every acknowledged write is there" } else { "acknowledged writes are missing" };
-        self.line(holds, &format!("{name} restarted, caught up; {claim} on all {} ({counts})", word(count)))
+        let counts = format!("{} of {}{missing}", format_thousands(present_min), format_thousands(expected.len()));
+        let claim = if passed { "every acknowledged write is there" } else { "acknowledged writes are missing" };
+        self.report_check(passed, &format!("{name} restarted, caught up; {claim} on all {} ({counts})", number_word(count)))
     }
 
-    /// How many of the acknowledged writes a node has, once it has caught up or long enough passed.
-    async fn found(&mut self, i: usize, wanted: &BTreeMap<Bytes, Bytes>) -> usize {
-        let until = Instant::now() + PATIENCE;
+    /// Counts the acknowledged writes on a node, once it has caught up or the step has timed out.
+    async fn count_present(&mut self, i: usize, expected: &BTreeMap<Bytes, Bytes>) -> usize {
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
-            let has = self.clients[i].under(PREFIX).await.unwrap_or_default();
-            let found = wanted.iter().filter(|(key, value)| has.get(*key) == Some(value)).count();
-            if found == wanted.len() || Instant::now() > until {
+            let stored = self.clients[i].scan_prefix(PREFIX).await.unwrap_or_default();
+            let found = expected.iter().filter(|(key, value)| stored.get(*key) == Some(value)).count();
+            if found == expected.len() || Instant::now() > deadline {
                 return found;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -238,23 +237,23 @@ impl Tour<'_> {
     }
 }
 
-fn mark(sign: &str, colour: &str, text: &str) -> Outcome {
+fn print_marked(sign: &str, colour: &str, text: &str) -> Outcome {
     let coloured = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     write(if coloured { format!("\x1b[{colour}m{sign}\x1b[0m {text}\n") } else { format!("{sign} {text}\n") })
 }
 
-fn millis(took: Duration) -> String {
-    format!("{:.1} ms", took.as_secs_f64() * 1e3)
+fn format_millis(elapsed: Duration) -> String {
+    format!("{:.1} ms", elapsed.as_secs_f64() * 1e3)
 }
 
-/// A small number in letters.
-fn word(n: usize) -> String {
+/// Spells out a number below ten.
+fn number_word(n: usize) -> String {
     const WORDS: [&str; 10] = ["none", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     WORDS.get(n).map_or_else(|| n.to_string(), |word| (*word).to_owned())
 }
 
-/// `1,204`.
-fn thousands(n: usize) -> String {
+/// Formats a number with thousands separators: `1,204`.
+fn format_thousands(n: usize) -> String {
     let digits = n.to_string();
     let groups: Vec<&str> = digits.as_bytes().rchunks(3).rev().map(|chunk| std::str::from_utf8(chunk).unwrap_or("")).collect();
     groups.join(",")

@@ -1,6 +1,6 @@
-//! `--discovery-srv`: the founding members from DNS SRV records.
+//! `--discovery-srv`: discovers the initial members from DNS SRV records.
 //!
-//! The records carry no names, so every member is named by its address, and `--name` is what member lists show.
+//! The records carry no names, so each member is named by its address, and `--name` is only the display name in member lists.
 
 use crate::exit::Failure;
 use crate::serve;
@@ -12,11 +12,11 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
-/// Names a DNS server as `IP:PORT`, in place of the system's settings.
+/// The variable that overrides the system's DNS server with `IP:PORT`.
 const SERVER_VARIABLE: &str = "CONCUR_DNS_SERVER";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The members that a domain lists, and the name of the one at an address of `own`.
+/// Returns the members that `domain` lists, and the name of the member whose address is in `own`.
 pub(super) fn members(domain: &str, suffix: &str, own: &[String]) -> Result<(Vec<Member>, String), String> {
     let resolver = Resolver::from_system()?;
     let suffix = if suffix.is_empty() { String::new() } else { format!("-{suffix}") };
@@ -31,9 +31,9 @@ pub(super) fn members(domain: &str, suffix: &str, own: &[String]) -> Result<(Vec
             "there are no DNS SRV records for _etcd-server-ssl{suffix}._tcp.{domain} or _etcd-server{suffix}._tcp.{domain}"
         ));
     }
-    // Replicas are numbered in this order, and servers rotate their records.
+    // Sort, because this order determines the replica IDs and DNS servers rotate their records.
     entries.sort_by(|a, b| a.split('=').next().cmp(&b.split('=').next()));
-    let members = serve::members_of(&entries).map_err(Failure::into_message)?;
+    let members = serve::parse_initial_cluster(&entries).map_err(Failure::into_message)?;
     let resolve = |address: &str| concur_tls::host_port(address).to_socket_addrs().into_iter().flatten().collect::<Vec<_>>();
     let own_sockets: Vec<SocketAddr> = own.iter().flat_map(|address| resolve(address)).collect();
     let by_text = members.iter().find(|member| own.contains(&member.peer));
@@ -54,7 +54,7 @@ struct Resolver {
 impl Resolver {
     fn from_system() -> Result<Self, String> {
         if let Ok(server) = std::env::var(SERVER_VARIABLE) {
-            let server = server.parse().map_err(|_| format!("{SERVER_VARIABLE} is `{server}`: write IP:PORT"))?;
+            let server = server.parse().map_err(|_| format!("invalid value `{server}` for {SERVER_VARIABLE}: expected IP:PORT"))?;
             return Ok(Self { servers: vec![server], search: Vec::new() });
         }
         std::fs::read_to_string("/etc/resolv.conf")
@@ -76,7 +76,7 @@ impl Resolver {
         resolver
     }
 
-    /// The `host:port` of each record of a name, or of the first search domain that has some.
+    /// Returns the `host:port` of each SRV record for `name`, trying the search domains if it has none.
     fn lookup(&self, name: &str) -> io::Result<Vec<String>> {
         let searched = self.search.iter().filter(|_| !name.ends_with('.')).map(|domain| format!("{name}.{domain}"));
         for name in std::iter::once(name.to_owned()).chain(searched) {
@@ -104,7 +104,7 @@ fn query(server: SocketAddr, name: &str) -> io::Result<Vec<String>> {
     }
     let response = Packet::parse(&bytes).map_err(io::Error::other)?;
     if response.id() != id || !matches!(response.rcode(), RCODE::NoError | RCODE::NameError) {
-        return Err(io::Error::other(format!("{server} answered with {:?}", response.rcode())));
+        return Err(io::Error::other(format!("{server} responded with {:?}", response.rcode())));
     }
     let records = response.answers.iter().filter_map(|answer| if let RData::SRV(record) = &answer.rdata { Some(record) } else { None });
     Ok(records.map(|record| format!("{}:{}", record.target.to_string().to_ascii_lowercase(), record.port)).collect())

@@ -1,272 +1,276 @@
-//! Every flag that etcd has, and what each means here.
+//! The table of all etcd flags, and how Concur treats each.
 
 use super::args;
 use std::collections::BTreeMap;
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FlagKind {
     Bool,
     Text,
 }
 
-/// What a flag does here.
+/// How Concur treats a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Does {
-    /// What it says.
-    Same,
-    /// Nothing; it is warned of.
-    Nothing,
-    /// Nothing is started with it, unless it has this value.
-    Refused(&'static str, &'static str),
+pub(super) enum Support {
+    /// The flag behaves as in etcd.
+    Supported,
+    /// The flag is ignored with a warning.
+    Ignored,
+    /// The node does not start unless the flag has the first value. The second value suggests an alternative.
+    Rejected(&'static str, &'static str),
 }
 
 #[derive(Debug)]
 pub(super) struct Flag {
     pub(super) name: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: FlagKind,
     pub(super) default: &'static str,
-    pub(super) does: Does,
+    pub(super) support: Support,
 }
 
-const fn same(name: &'static str, default: &'static str) -> Flag {
-    Flag { name, kind: Kind::Text, default, does: Does::Same }
+const fn supported(name: &'static str, default: &'static str) -> Flag {
+    Flag { name, kind: FlagKind::Text, default, support: Support::Supported }
 }
 
-const fn switch(name: &'static str, default: &'static str) -> Flag {
-    Flag { name, kind: Kind::Bool, default, does: Does::Same }
+const fn supported_bool(name: &'static str, default: &'static str) -> Flag {
+    Flag { name, kind: FlagKind::Bool, default, support: Support::Supported }
 }
 
-const fn nothing(name: &'static str) -> Flag {
-    Flag { name, kind: Kind::Text, default: "", does: Does::Nothing }
+const fn ignored(name: &'static str) -> Flag {
+    Flag { name, kind: FlagKind::Text, default: "", support: Support::Ignored }
 }
 
-const fn no_switch(name: &'static str) -> Flag {
-    Flag { name, kind: Kind::Bool, default: "", does: Does::Nothing }
+const fn ignored_bool(name: &'static str) -> Flag {
+    Flag { name, kind: FlagKind::Bool, default: "", support: Support::Ignored }
 }
 
-const fn refused(name: &'static str, but: &'static str, instead: &'static str) -> Flag {
-    Flag { name, kind: Kind::Text, default: but, does: Does::Refused(but, instead) }
+const fn rejected(name: &'static str, allowed_value: &'static str, hint: &'static str) -> Flag {
+    Flag { name, kind: FlagKind::Text, default: allowed_value, support: Support::Rejected(allowed_value, hint) }
 }
 
-const NO_DISCOVERY: &str = "list the members with --initial-cluster, or use --discovery-srv";
+const DISCOVERY_HINT: &str = "list the members with --initial-cluster, or use --discovery-srv";
 
 pub(super) const FLAGS: &[Flag] = &[
-    same("config-file", ""),
-    switch("version", "false"),
-    // Ours.
-    same("strategy", ""),
+    supported("config-file", ""),
+    supported_bool("version", "false"),
+    // Concur extensions.
+    supported("strategy", ""),
     // Member.
-    same("name", "default"),
-    same("data-dir", ""),
-    same("heartbeat-interval", "100"),
-    same("election-timeout", "1000"),
-    same("listen-peer-urls", "http://localhost:2380"),
-    same("listen-client-urls", "http://localhost:2379"),
-    same("listen-client-http-urls", ""),
-    same("listen-metrics-urls", ""),
-    same("quota-backend-bytes", "0"),
-    same("auth-token", "simple"),
-    same("auth-token-ttl", "300"),
-    same("bcrypt-cost", "10"),
-    same("max-txn-ops", "128"),
-    same("max-request-bytes", "1572864"),
-    same("max-concurrent-streams", "4096"),
-    switch("enable-grpc-gateway", "true"),
-    same("grpc-keepalive-min-time", "5s"),
-    same("grpc-keepalive-interval", "2h"),
-    same("grpc-keepalive-timeout", "20s"),
-    same("watch-progress-notify-interval", "10m"),
-    same("experimental-watch-progress-notify-interval", ""),
-    same("auto-compaction-mode", "periodic"),
-    same("auto-compaction-retention", "0"),
+    supported("name", "default"),
+    supported("data-dir", ""),
+    supported("heartbeat-interval", "100"),
+    supported("election-timeout", "1000"),
+    supported("listen-peer-urls", "http://localhost:2380"),
+    supported("listen-client-urls", "http://localhost:2379"),
+    supported("listen-client-http-urls", ""),
+    supported("listen-metrics-urls", ""),
+    supported("quota-backend-bytes", "0"),
+    supported("auth-token", "simple"),
+    supported("auth-token-ttl", "300"),
+    supported("bcrypt-cost", "10"),
+    supported("max-txn-ops", "128"),
+    supported("max-request-bytes", "1572864"),
+    supported("max-concurrent-streams", "4096"),
+    supported_bool("enable-grpc-gateway", "true"),
+    supported("grpc-keepalive-min-time", "5s"),
+    supported("grpc-keepalive-interval", "2h"),
+    supported("grpc-keepalive-timeout", "20s"),
+    supported("watch-progress-notify-interval", "10m"),
+    supported("experimental-watch-progress-notify-interval", ""),
+    supported("auto-compaction-mode", "periodic"),
+    supported("auto-compaction-retention", "0"),
     // Clustering.
-    same("initial-advertise-peer-urls", "http://localhost:2380"),
-    same("initial-cluster", ""),
-    same("initial-cluster-state", "new"),
-    same("initial-cluster-token", "etcd-cluster"),
-    same("advertise-client-urls", "http://localhost:2379"),
-    refused("discovery", "", NO_DISCOVERY),
-    refused("discovery-token", "", NO_DISCOVERY),
-    refused("discovery-endpoints", "", NO_DISCOVERY),
-    same("discovery-srv", ""),
-    same("discovery-srv-name", ""),
-    switch("force-new-cluster", "false"),
+    supported("initial-advertise-peer-urls", "http://localhost:2380"),
+    supported("initial-cluster", ""),
+    supported("initial-cluster-state", "new"),
+    supported("initial-cluster-token", "etcd-cluster"),
+    supported("advertise-client-urls", "http://localhost:2379"),
+    rejected("discovery", "", DISCOVERY_HINT),
+    rejected("discovery-token", "", DISCOVERY_HINT),
+    rejected("discovery-endpoints", "", DISCOVERY_HINT),
+    supported("discovery-srv", ""),
+    supported("discovery-srv-name", ""),
+    supported_bool("force-new-cluster", "false"),
     // Security.
-    same("cert-file", ""),
-    same("key-file", ""),
-    switch("client-cert-auth", "false"),
-    same("client-crl-file", ""),
-    same("client-cert-allowed-hostname", ""),
-    same("trusted-ca-file", ""),
-    switch("auto-tls", "false"),
-    same("peer-cert-file", ""),
-    same("peer-key-file", ""),
-    switch("peer-client-cert-auth", "false"),
-    same("peer-trusted-ca-file", ""),
-    same("peer-cert-allowed-cn", ""),
-    same("peer-cert-allowed-hostname", ""),
-    same("peer-client-cert-file", ""),
-    same("peer-client-key-file", ""),
-    same("peer-crl-file", ""),
-    switch("peer-auto-tls", "false"),
-    same("self-signed-cert-validity", "1"),
-    same("cipher-suites", ""),
-    same("tls-min-version", "TLS1.2"),
-    same("tls-max-version", ""),
-    same("cors", "*"),
-    same("host-whitelist", "*"),
+    supported("cert-file", ""),
+    supported("key-file", ""),
+    supported_bool("client-cert-auth", "false"),
+    supported("client-crl-file", ""),
+    supported("client-cert-allowed-hostname", ""),
+    supported("trusted-ca-file", ""),
+    supported_bool("auto-tls", "false"),
+    supported("peer-cert-file", ""),
+    supported("peer-key-file", ""),
+    supported_bool("peer-client-cert-auth", "false"),
+    supported("peer-trusted-ca-file", ""),
+    supported("peer-cert-allowed-cn", ""),
+    supported("peer-cert-allowed-hostname", ""),
+    supported("peer-client-cert-file", ""),
+    supported("peer-client-key-file", ""),
+    supported("peer-crl-file", ""),
+    supported_bool("peer-auto-tls", "false"),
+    supported("self-signed-cert-validity", "1"),
+    supported("cipher-suites", ""),
+    supported("tls-min-version", "TLS1.2"),
+    supported("tls-max-version", ""),
+    supported("cors", "*"),
+    supported("host-whitelist", "*"),
     // Logging.
-    same("logger", "zap"),
-    same("log-outputs", "default"),
-    same("log-level", "info"),
-    same("log-format", "json"),
-    no_switch("enable-log-rotation"),
-    nothing("log-rotation-config-json"),
-    // What has no meaning here: there is no bbolt, no snapshot of a log, no v2 store; syncing and pre-voting are not optional.
-    nothing("wal-dir"),
-    nothing("snapshot-count"),
-    nothing("snapshot-catchup-entries"),
-    nothing("max-snapshots"),
-    nothing("max-wals"),
-    nothing("max-learners"),
-    nothing("backend-bbolt-freelist-type"),
-    nothing("backend-batch-interval"),
-    nothing("backend-batch-limit"),
-    no_switch("initial-election-tick-advance"),
-    no_switch("socket-reuse-port"),
-    no_switch("socket-reuse-address"),
-    // With underscores, since a protocol is named by its folder and the registry only.
-    nothing("raft_read_timeout"),
-    nothing("raft_write_timeout"),
-    no_switch("strict-reconfig-check"),
-    no_switch("pre-vote"),
-    nothing("discovery-fallback"),
-    nothing("discovery-proxy"),
-    nothing("discovery-dial-timeout"),
-    nothing("discovery-request-timeout"),
-    nothing("discovery-keepalive-time"),
-    nothing("discovery-keepalive-timeout"),
-    no_switch("discovery-insecure-transport"),
-    no_switch("discovery-insecure-skip-tls-verify"),
-    nothing("discovery-cert"),
-    nothing("discovery-key"),
-    nothing("discovery-cacert"),
-    nothing("discovery-user"),
-    nothing("discovery-password"),
-    nothing("client-cert-file"),
-    nothing("client-key-file"),
-    no_switch("peer-skip-client-san-verification"),
-    no_switch("enable-pprof"),
-    nothing("metrics"),
-    nothing("v2-deprecation"),
-    nothing("feature-gates"),
-    no_switch("unsafe-no-fsync"),
-    nothing("force-new-cluster-bump-amount"),
-    nothing("compaction-batch-limit"),
-    nothing("compaction-sleep-interval"),
-    nothing("compact-hash-check-time"),
-    nothing("corrupt-check-time"),
-    nothing("downgrade-check-time"),
-    nothing("warning-apply-duration"),
-    nothing("warning-unary-request-duration"),
-    nothing("bootstrap-defrag-threshold-megabytes"),
-    no_switch("memory-mlock"),
-    no_switch("enable-distributed-tracing"),
-    nothing("distributed-tracing-address"),
-    nothing("distributed-tracing-service-name"),
-    nothing("distributed-tracing-instance-id"),
-    nothing("distributed-tracing-sampling-rate"),
-    // Of older versions.
-    no_switch("enable-v2"),
-    no_switch("debug"),
-    nothing("log-package-levels"),
-    nothing("experimental-backend-bbolt-freelist-type"),
-    nothing("experimental-bootstrap-defrag-threshold-megabytes"),
-    no_switch("experimental-compact-hash-check-enabled"),
-    nothing("experimental-compact-hash-check-time"),
-    nothing("experimental-compaction-batch-limit"),
-    nothing("experimental-compaction-sleep-interval"),
-    nothing("experimental-corrupt-check-time"),
-    nothing("experimental-distributed-tracing-address"),
-    nothing("experimental-distributed-tracing-instance-id"),
-    nothing("experimental-distributed-tracing-sampling-rate"),
-    nothing("experimental-distributed-tracing-service-name"),
-    nothing("experimental-downgrade-check-time"),
-    no_switch("experimental-enable-distributed-tracing"),
-    no_switch("experimental-enable-lease-checkpoint"),
-    no_switch("experimental-enable-lease-checkpoint-persist"),
-    nothing("experimental-enable-v2v3"),
-    no_switch("experimental-initial-corrupt-check"),
-    nothing("experimental-max-learners"),
-    no_switch("experimental-memory-mlock"),
-    no_switch("experimental-peer-skip-client-san-verification"),
-    nothing("experimental-snapshot-catchup-entries"),
-    no_switch("experimental-stop-grpc-service-on-defrag"),
-    no_switch("experimental-txn-mode-write-with-shared-buffer"),
-    nothing("experimental-warning-apply-duration"),
-    nothing("experimental-warning-unary-request-duration"),
+    supported("logger", "zap"),
+    supported("log-outputs", "default"),
+    supported("log-level", "info"),
+    supported("log-format", "json"),
+    ignored_bool("enable-log-rotation"),
+    ignored("log-rotation-config-json"),
+    // Not applicable: Concur has no bbolt, no log snapshots and no v2 store, and fsync and pre-vote are always on.
+    ignored("wal-dir"),
+    ignored("snapshot-count"),
+    ignored("snapshot-catchup-entries"),
+    ignored("max-snapshots"),
+    ignored("max-wals"),
+    ignored("max-learners"),
+    ignored("backend-bbolt-freelist-type"),
+    ignored("backend-batch-interval"),
+    ignored("backend-batch-limit"),
+    ignored_bool("initial-election-tick-advance"),
+    ignored_bool("socket-reuse-port"),
+    ignored_bool("socket-reuse-address"),
+    // Spelt with underscores, because only a protocol's own directory and the registry may name it.
+    ignored("raft_read_timeout"),
+    ignored("raft_write_timeout"),
+    ignored_bool("strict-reconfig-check"),
+    ignored_bool("pre-vote"),
+    ignored("discovery-fallback"),
+    ignored("discovery-proxy"),
+    ignored("discovery-dial-timeout"),
+    ignored("discovery-request-timeout"),
+    ignored("discovery-keepalive-time"),
+    ignored("discovery-keepalive-timeout"),
+    ignored_bool("discovery-insecure-transport"),
+    ignored_bool("discovery-insecure-skip-tls-verify"),
+    ignored("discovery-cert"),
+    ignored("discovery-key"),
+    ignored("discovery-cacert"),
+    ignored("discovery-user"),
+    ignored("discovery-password"),
+    ignored("client-cert-file"),
+    ignored("client-key-file"),
+    ignored_bool("peer-skip-client-san-verification"),
+    ignored_bool("enable-pprof"),
+    ignored("metrics"),
+    ignored("v2-deprecation"),
+    ignored("feature-gates"),
+    ignored_bool("unsafe-no-fsync"),
+    ignored("force-new-cluster-bump-amount"),
+    ignored("compaction-batch-limit"),
+    ignored("compaction-sleep-interval"),
+    ignored("compact-hash-check-time"),
+    ignored("corrupt-check-time"),
+    ignored("downgrade-check-time"),
+    ignored("warning-apply-duration"),
+    ignored("warning-unary-request-duration"),
+    ignored("bootstrap-defrag-threshold-megabytes"),
+    ignored_bool("memory-mlock"),
+    ignored_bool("enable-distributed-tracing"),
+    ignored("distributed-tracing-address"),
+    ignored("distributed-tracing-service-name"),
+    ignored("distributed-tracing-instance-id"),
+    ignored("distributed-tracing-sampling-rate"),
+    // Flags of older etcd versions.
+    ignored_bool("enable-v2"),
+    ignored_bool("debug"),
+    ignored("log-package-levels"),
+    ignored("experimental-backend-bbolt-freelist-type"),
+    ignored("experimental-bootstrap-defrag-threshold-megabytes"),
+    ignored_bool("experimental-compact-hash-check-enabled"),
+    ignored("experimental-compact-hash-check-time"),
+    ignored("experimental-compaction-batch-limit"),
+    ignored("experimental-compaction-sleep-interval"),
+    ignored("experimental-corrupt-check-time"),
+    ignored("experimental-distributed-tracing-address"),
+    ignored("experimental-distributed-tracing-instance-id"),
+    ignored("experimental-distributed-tracing-sampling-rate"),
+    ignored("experimental-distributed-tracing-service-name"),
+    ignored("experimental-downgrade-check-time"),
+    ignored_bool("experimental-enable-distributed-tracing"),
+    ignored_bool("experimental-enable-lease-checkpoint"),
+    ignored_bool("experimental-enable-lease-checkpoint-persist"),
+    ignored("experimental-enable-v2v3"),
+    ignored_bool("experimental-initial-corrupt-check"),
+    ignored("experimental-max-learners"),
+    ignored_bool("experimental-memory-mlock"),
+    ignored_bool("experimental-peer-skip-client-san-verification"),
+    ignored("experimental-snapshot-catchup-entries"),
+    ignored_bool("experimental-stop-grpc-service-on-defrag"),
+    ignored_bool("experimental-txn-mode-write-with-shared-buffer"),
+    ignored("experimental-warning-apply-duration"),
+    ignored("experimental-warning-unary-request-duration"),
 ];
 
-/// What the variables begin with that are named as flags.
-const PREFIX: &str = "ETCD_";
+/// The prefix of the environment variables that set flags.
+const ENV_PREFIX: &str = "ETCD_";
 
-/// Whether a variable is meant for this program.
-pub(super) fn is_variable(name: &str) -> bool {
-    name.starts_with(PREFIX) || name == "CONCUR_STRATEGY"
+/// Whether an environment variable configures this binary.
+pub(super) fn is_config_variable(name: &str) -> bool {
+    name.starts_with(ENV_PREFIX) || name == "CONCUR_STRATEGY"
 }
 
-/// The flag of a name.
+/// Looks up a flag by name.
 pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name || (flag.name.contains('_') && flag.name.replace('_', "-") == name))
 }
 
-/// What each flag is, a line each.
+/// Returns the help text for all flags.
 pub(super) fn help() -> String {
-    let line = |flag: &Flag| match flag.does {
-        Does::Same => format!("  --{} '{}'\n", flag.name, flag.default),
-        Does::Nothing => format!("  --{}\n    Taken, and without a meaning here.\n", flag.name.replace('_', "-")),
-        Does::Refused(_, instead) => format!("  --{}\n    Not served: {instead}.\n", flag.name),
+    let line = |flag: &Flag| match flag.support {
+        Support::Supported => format!("  --{} '{}'\n", flag.name, flag.default),
+        Support::Ignored => format!("  --{}\n    Accepted for compatibility, but has no effect.\n", flag.name.replace('_', "-")),
+        Support::Rejected(_, hint) => format!("  --{}\n    Not supported: {hint}.\n", flag.name),
     };
     FLAGS.iter().map(line).collect()
 }
 
-/// The settings of a node, from its flags, its environment or its file.
+/// A node's settings, from flags, environment variables or the configuration file.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
-    given: BTreeMap<&'static str, String>,
+    values: BTreeMap<&'static str, String>,
     warnings: Vec<String>,
 }
 
 impl Settings {
-    /// Puts them together: of a flag and its variable the flag counts, and if a file is named it counts alone.
-    pub(super) fn gather(flags: Vec<(String, String)>, variables: Vec<(String, String)>) -> Result<Self, String> {
+    /// Merges the sources. A flag overrides its variable, and a configuration file replaces both.
+    pub(super) fn merge(flags: Vec<(String, String)>, variables: Vec<(String, String)>) -> Result<Self, String> {
         let mut settings = Self::default();
         for (variable, value) in variables {
-            settings.variable(&variable, value)?;
+            settings.set_from_env(&variable, value)?;
         }
         for (name, value) in flags {
             settings.set(&name, value)?;
         }
-        if let Some(file) = settings.given.get("config-file").filter(|file| !file.is_empty()).cloned() {
-            let strategy = settings.given.remove("strategy");
+        if let Some(file) = settings.values.get("config-file").filter(|file| !file.is_empty()).cloned() {
+            let strategy = settings.values.remove("strategy");
             settings = Self::default();
-            for (name, value) in super::file::read(&file)? {
+            for (name, value) in super::config_file::read(&file)? {
                 if find(&name).is_none() {
-                    settings.warnings.push(format!("{file}: `{name}` is not known, and ignored"));
+                    settings.warnings.push(format!("{file}: ignoring unknown key `{name}`"));
                 } else {
-                    let value = if find(&name).is_some_and(|flag| flag.kind == Kind::Bool) { super::file::truth(value) } else { value };
-                    settings.set(&name, value).map_err(|why| format!("{file}: {why}"))?;
+                    let value = if find(&name).is_some_and(|flag| flag.kind == FlagKind::Bool) {
+                        super::config_file::normalize_yaml_bool(value)
+                    } else {
+                        value
+                    };
+                    settings.set(&name, value).map_err(|error| format!("{file}: {error}"))?;
                 }
             }
-            settings.given.extend(strategy.map(|strategy| ("strategy", strategy)));
+            settings.values.extend(strategy.map(|strategy| ("strategy", strategy)));
         }
         settings.check()?;
         Ok(settings)
     }
 
-    fn variable(&mut self, variable: &str, value: String) -> Result<(), String> {
-        let Some(name) = variable.strip_prefix(PREFIX) else {
+    fn set_from_env(&mut self, variable: &str, value: String) -> Result<(), String> {
+        let Some(name) = variable.strip_prefix(ENV_PREFIX) else {
             if variable == "CONCUR_STRATEGY" {
                 self.set("strategy", value)?;
             }
@@ -276,122 +280,123 @@ impl Settings {
         if value.is_empty() {
             return Ok(());
         }
-        // Images say with ETCD_VERSION which etcd they hold.
+        // Container images set ETCD_VERSION to the version that they contain.
         if name == "version" || find(&name).is_none() {
             self.warnings.push(format!("unrecognized environment variable {variable}={value}"));
             return Ok(());
         }
-        self.set(&name, value).map_err(|why| format!("invalid value for {variable}: {why}"))
+        self.set(&name, value).map_err(|error| format!("invalid value for {variable}: {error}"))
     }
 
     pub(super) fn set(&mut self, name: &str, value: String) -> Result<(), String> {
         let flag = find(name).ok_or_else(|| format!("flag provided but not defined: -{name}"))?;
-        let is_truth = flag.kind == Kind::Bool && flag.does != Does::Nothing;
-        let value = if is_truth { args::boolean(name, &value)? } else { value };
-        self.given.insert(flag.name, value);
+        let is_bool = flag.kind == FlagKind::Bool && flag.support != Support::Ignored;
+        let value = if is_bool { args::parse_bool(name, &value)? } else { value };
+        self.values.insert(flag.name, value);
         Ok(())
     }
 
-    /// Refuses what would change the meaning of everything else, and notes what has no meaning.
+    /// Rejects unsupported flags, and records a warning for ignored ones.
     fn check(&mut self) -> Result<(), String> {
-        let mut without = Vec::new();
-        for (&name, value) in &self.given {
-            match find(name).map(|flag| flag.does) {
-                Some(Does::Refused(but, instead)) if value != but => return Err(format!("--{name} is not served here: {instead}")),
-                Some(Does::Nothing) => without.push(format!("--{}", name.replace('_', "-"))),
+        let mut ignored_flags = Vec::new();
+        for (&name, value) in &self.values {
+            match find(name).map(|flag| flag.support) {
+                Some(Support::Rejected(allowed_value, hint)) if value != allowed_value => {
+                    return Err(format!("--{name} is not supported: {hint}"));
+                }
+                Some(Support::Ignored) => ignored_flags.push(format!("--{}", name.replace('_', "-"))),
                 _ => {}
             }
         }
-        if !without.is_empty() {
-            self.warnings.push(format!("without a meaning here, and ignored: {}", without.join(", ")));
+        if !ignored_flags.is_empty() {
+            self.warnings.push(format!("flags that do not apply to Concur are ignored: {}", ignored_flags.join(", ")));
         }
         Ok(())
     }
 
-    /// What is to be told once there is a log.
+    /// Returns the warnings to log once logging is initialised.
     pub(super) fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// Whether a flag was given.
-    pub(super) fn is_given(&self, name: &str) -> bool {
-        self.given.get(name).is_some_and(|value| !value.is_empty())
+    /// Whether a flag has a non-empty value.
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        self.values.get(name).is_some_and(|value| !value.is_empty())
     }
 
-    /// The value of a flag.
+    /// Returns a flag's value, or its default.
     pub(super) fn text(&self, name: &'static str) -> &str {
-        match self.given.get(name).filter(|value| !value.is_empty()) {
+        match self.values.get(name).filter(|value| !value.is_empty()) {
             Some(value) => value,
             None => find(name).map_or("", |flag| flag.default),
         }
     }
 
-    pub(super) fn is(&self, name: &'static str) -> bool {
+    pub(super) fn is_enabled(&self, name: &'static str) -> bool {
         self.text(name) == "true"
     }
 
-    /// The parts of a list.
+    /// Returns the items of a comma-separated flag.
     pub(super) fn list(&self, name: &'static str) -> Vec<String> {
         self.text(name).split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
     }
 
-    /// A number.
+    /// Parses a numeric flag.
     pub(super) fn number<N: std::str::FromStr>(&self, name: &'static str) -> Result<N, String> {
         let text = self.text(name);
-        let number = whole(text).and_then(|whole| whole.to_string().parse().ok());
+        let number = parse_integer(text).and_then(|integer| integer.to_string().parse().ok());
         number.ok_or_else(|| format!("invalid value \"{text}\" for flag -{name}: parse error"))
     }
 }
 
-/// A whole number, as Go writes it (`1024`, `1_024`, `0x400`), or as templates print a large one (`4.294967296e+09`).
-pub(super) fn whole(text: &str) -> Option<i128> {
+/// Parses an integer in Go's syntax (`1024`, `1_024`, `0x400`), or in the exponent form that templates emit (`4.294967296e+09`).
+pub(super) fn parse_integer(text: &str) -> Option<i128> {
     let digits = text.replace('_', "");
-    let based = |prefix: &str, base| i128::from_str_radix(digits.to_ascii_lowercase().strip_prefix(prefix)?, base).ok();
-    let is_whole = |number: &f64| number.fract() == 0.0 && number.abs() < 2f64.powi(63);
-    let plain = digits.parse().ok().or_else(|| based("0x", 16)).or_else(|| based("0o", 8)).or_else(|| based("0b", 2));
-    plain.or_else(|| digits.parse().ok().filter(is_whole).map(|number: f64| number as i128))
+    let with_radix = |prefix: &str, base| i128::from_str_radix(digits.to_ascii_lowercase().strip_prefix(prefix)?, base).ok();
+    let is_integer = |number: &f64| number.fract() == 0.0 && number.abs() < 2f64.powi(63);
+    let plain = digits.parse().ok().or_else(|| with_radix("0x", 16)).or_else(|| with_radix("0o", 8)).or_else(|| with_radix("0b", 2));
+    plain.or_else(|| digits.parse().ok().filter(is_integer).map(|number: f64| number as i128))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn gathered(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<Settings, String> {
+    fn merged(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<Settings, String> {
         let owned = |pairs: &[(&str, &str)]| pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect::<Vec<_>>();
-        Settings::gather(owned(flags), owned(variables))
+        Settings::merge(owned(flags), owned(variables))
     }
 
     #[test]
-    fn a_flag_goes_before_its_variable() {
-        let settings =
-            gathered(&[("name", "a")], &[("ETCD_NAME", "b"), ("ETCD_DATA_DIR", "/d"), ("ETCD_NOPE", "1"), ("HOME", "/")]).unwrap();
+    fn flag_overrides_variable() {
+        let settings = merged(&[("name", "a")], &[("ETCD_NAME", "b"), ("ETCD_DATA_DIR", "/d"), ("ETCD_NOPE", "1"), ("HOME", "/")]).unwrap();
         assert_eq!((settings.text("name"), settings.text("data-dir")), ("a", "/d"));
         assert_eq!(settings.text("initial-cluster-token"), "etcd-cluster");
         assert_eq!(settings.warnings(), ["unrecognized environment variable ETCD_NOPE=1"]);
     }
 
     #[test]
-    fn what_has_no_meaning_is_named_and_what_has_another_is_refused() {
-        let settings = gathered(&[("snapshot-count", "5"), ("max-wals", "1"), ("force-new-cluster", "false")], &[]).unwrap();
-        assert_eq!(settings.warnings(), ["without a meaning here, and ignored: --max-wals, --snapshot-count"]);
-        assert!(gathered(&[("discovery-token", "abc")], &[]).unwrap_err().contains("--initial-cluster"));
-        assert!(gathered(&[], &[("ETCD_AUTO_TLS", "maybe")]).unwrap_err().contains("ETCD_AUTO_TLS"));
+    fn ignored_flags_warn_and_unsupported_flags_fail() {
+        let settings = merged(&[("snapshot-count", "5"), ("max-wals", "1"), ("force-new-cluster", "false")], &[]).unwrap();
+        assert_eq!(settings.warnings(), ["flags that do not apply to Concur are ignored: --max-wals, --snapshot-count"]);
+        assert!(merged(&[("discovery-token", "abc")], &[]).unwrap_err().contains("--initial-cluster"));
+        assert!(merged(&[], &[("ETCD_AUTO_TLS", "maybe")]).unwrap_err().contains("ETCD_AUTO_TLS"));
     }
 
     #[test]
-    fn numbers_are_taken_as_templates_and_go_write_them() {
+    fn numbers_accept_go_and_template_syntax() {
         for text in ["1024", "1_024", "0x400", "0b10000000000", "1.024e+03", "1024.0"] {
-            assert_eq!(gathered(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops"), Ok(1024), "{text}");
+            assert_eq!(merged(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops"), Ok(1024), "{text}");
         }
         for text in ["", "x", "1.5", "1e99", "NaN", "-1", "0x"] {
-            let number = gathered(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops");
+            let number = merged(&[("max-txn-ops", text)], &[]).unwrap().number::<usize>("max-txn-ops");
             assert_eq!(number.is_err(), !text.is_empty(), "{text}");
         }
     }
 
     #[test]
-    fn variables_that_only_look_like_flags_are_told_and_ignored() {
-        let settings = gathered(&[], &[("ETCD_VERSION", "3.7.0"), ("ETCD_DEBUG", "a bit"), ("ETCD_PORT", "tcp://10.0.0.1:2379")]).unwrap();
+    fn unrelated_etcd_variables_warn_and_are_ignored() {
+        let settings = merged(&[], &[("ETCD_VERSION", "3.7.0"), ("ETCD_DEBUG", "a bit"), ("ETCD_PORT", "tcp://10.0.0.1:2379")]).unwrap();
         assert_eq!(settings.warnings().len(), 3, "{:?}", settings.warnings());
     }
 

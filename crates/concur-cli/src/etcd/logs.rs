@@ -1,4 +1,4 @@
-//! Logs as etcd writes them: a line of JSON an event, with `level`, `ts`, `caller` and `msg`.
+//! Logging in etcd's format: one JSON line per event, with `level`, `ts`, `caller` and `msg`.
 
 use super::flags::Settings;
 use serde_json::{Map, Value};
@@ -13,8 +13,8 @@ use tracing_subscriber::fmt::time::{FormatTime, UtcTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Begins to log as the settings say.
-pub(super) fn start(settings: &Settings) -> Result<(), String> {
+/// Initialises logging from the settings.
+pub(super) fn init(settings: &Settings) -> Result<(), String> {
     if settings.text("logger") != "zap" {
         return Err(format!("unknown logger option \"{}\"", settings.text("logger")));
     }
@@ -26,26 +26,26 @@ pub(super) fn start(settings: &Settings) -> Result<(), String> {
         other => return Err(format!("unrecognized level: \"{other}\"")),
     };
     let filter = tracing_subscriber::EnvFilter::try_from_env("CONCUR_LOG").unwrap_or_else(|_| level.into());
-    let outputs = settings.list("log-outputs").iter().map(|name| Output::named(name)).collect::<Result<Vec<_>, _>>()?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Outputs(outputs.into()));
+    let outputs = settings.list("log-outputs").iter().map(|name| LogOutput::open(name)).collect::<Result<Vec<_>, _>>()?;
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogOutputs(outputs.into()));
     match settings.text("log-format") {
-        "json" => builder.event_format(Zap).init(),
+        "json" => builder.event_format(ZapFormatter).init(),
         "console" => builder.with_ansi(false).with_target(false).init(),
         other => return Err(format!("unknown log format \"{other}\"")),
     }
     Ok(())
 }
 
-/// Where lines go.
+/// A log destination.
 #[derive(Debug)]
-enum Output {
+enum LogOutput {
     Stderr,
     Stdout,
     File(File),
 }
 
-impl Output {
-    fn named(name: &str) -> Result<Self, String> {
+impl LogOutput {
+    fn open(name: &str) -> Result<Self, String> {
         match name {
             "default" | "stderr" | "systemd/journal" => Ok(Self::Stderr),
             "stdout" => Ok(Self::Stdout),
@@ -58,9 +58,9 @@ impl Output {
 }
 
 #[derive(Debug, Clone)]
-struct Outputs(Arc<[Output]>);
+struct LogOutputs(Arc<[LogOutput]>);
 
-impl MakeWriter<'_> for Outputs {
+impl MakeWriter<'_> for LogOutputs {
     type Writer = Self;
 
     fn make_writer(&self) -> Self {
@@ -68,14 +68,14 @@ impl MakeWriter<'_> for Outputs {
     }
 }
 
-impl io::Write for Outputs {
+impl io::Write for LogOutputs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for output in self.0.iter() {
-            // One that cannot be written to does not silence the others.
+            // A failing output must not block the others.
             drop(match output {
-                Output::Stderr => io::stderr().write_all(line),
-                Output::Stdout => io::stdout().write_all(line),
-                Output::File(file) => (&*file).write_all(line),
+                LogOutput::Stderr => io::stderr().write_all(line),
+                LogOutput::Stdout => io::stdout().write_all(line),
+                LogOutput::File(file) => (&*file).write_all(line),
             });
         }
         Ok(line.len())
@@ -86,24 +86,24 @@ impl io::Write for Outputs {
     }
 }
 
-/// Writes events as zap does.
-struct Zap;
+/// Formats events like Go's zap logger.
+struct ZapFormatter;
 
-impl<S, N> FormatEvent<S, N> for Zap
+impl<S, N> FormatEvent<S, N> for ZapFormatter
 where
     S: Subscriber + for<'l> LookupSpan<'l>,
     N: for<'w> FormatFields<'w> + 'static,
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> std::fmt::Result {
-        let mut at = String::new();
-        UtcTime::rfc_3339().format_time(&mut Writer::new(&mut at))?;
+        let mut timestamp = String::new();
+        UtcTime::rfc_3339().format_time(&mut Writer::new(&mut timestamp))?;
         let metadata = event.metadata();
         let mut fields = Fields::default();
         event.record(&mut fields);
         let caller = format!("{}:{}", metadata.file().unwrap_or("?").trim_start_matches("crates/"), metadata.line().unwrap_or(0));
         let mut line = Map::new();
-        line.insert("level".into(), level(*metadata.level()).into());
-        line.insert("ts".into(), at.into());
+        line.insert("level".into(), level_name(*metadata.level()).into());
+        line.insert("ts".into(), timestamp.into());
         line.insert("caller".into(), caller.into());
         line.insert("msg".into(), fields.message.into());
         line.extend(fields.rest);
@@ -111,7 +111,7 @@ where
     }
 }
 
-fn level(level: Level) -> &'static str {
+fn level_name(level: Level) -> &'static str {
     match level {
         Level::ERROR => "error",
         Level::WARN => "warn",
@@ -120,7 +120,7 @@ fn level(level: Level) -> &'static str {
     }
 }
 
-/// What an event says.
+/// The message and the other fields of an event.
 #[derive(Default)]
 struct Fields {
     message: String,

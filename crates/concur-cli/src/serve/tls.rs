@@ -1,75 +1,75 @@
-//! The flags of TLS, named as etcd's.
+//! The TLS flags, named as in etcd.
 
 use crate::exit::{Exit, Failure, Outcome};
 use clap::{Args, ValueEnum};
 use concur::{Security, TlsOptions, Version};
 use std::path::PathBuf;
 
-/// TLS for clients and for peers; which listeners speak it is said by their URLs
+/// TLS for clients and peers; a listener uses TLS if its URL starts with https://
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "TLS")]
-pub(crate) struct TlsFlags {
-    /// The certificate that is shown to clients, with what signed it behind it
+pub(crate) struct TlsArgs {
+    /// Server certificate for client connections, followed by its intermediates
     #[arg(long, env = "CONCUR_CERT_FILE", value_name = "FILE")]
     cert_file: Option<PathBuf>,
-    /// Its key
+    /// Private key for --cert-file
     #[arg(long, env = "CONCUR_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Take only clients that show a certificate; they are who it says
+    /// Require client certificates, and authenticate clients by their common name
     #[arg(long, env = "CONCUR_CLIENT_CERT_AUTH")]
     client_cert_auth: bool,
-    /// The authorities that clients' certificates must be signed by
+    /// CA certificates for verifying clients
     #[arg(long, env = "CONCUR_TRUSTED_CA_FILE", value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Certificates of clients that count no more
+    /// Certificate revocation list for clients
     #[arg(long, env = "CONCUR_CLIENT_CRL_FILE", value_name = "FILE")]
     client_crl_file: Option<PathBuf>,
-    /// Host names of clients' certificates that are taken
+    /// Allowed host names in client certificates
     #[arg(long, env = "CONCUR_CLIENT_CERT_ALLOWED_HOSTNAME", value_name = "HOST,…", value_delimiter = ',')]
     client_cert_allowed_hostname: Vec<String>,
-    /// Show clients a certificate that this node makes: it encrypts, and proves nothing
+    /// Use a self-signed certificate for client connections; it encrypts but does not authenticate
     #[arg(long, env = "CONCUR_AUTO_TLS")]
     auto_tls: bool,
-    /// The certificate that is shown to peers
+    /// Certificate for peer connections
     #[arg(long, env = "CONCUR_PEER_CERT_FILE", value_name = "FILE")]
     peer_cert_file: Option<PathBuf>,
-    /// Its key
+    /// Private key for --peer-cert-file
     #[arg(long, env = "CONCUR_PEER_KEY_FILE", value_name = "FILE")]
     peer_key_file: Option<PathBuf>,
-    /// The certificate that is shown to peers that are dialled, if it is another
+    /// Separate client certificate for outgoing peer connections
     #[arg(long, env = "CONCUR_PEER_CLIENT_CERT_FILE", value_name = "FILE")]
     peer_client_cert_file: Option<PathBuf>,
-    /// Its key
+    /// Private key for --peer-client-cert-file
     #[arg(long, env = "CONCUR_PEER_CLIENT_KEY_FILE", value_name = "FILE")]
     peer_client_key_file: Option<PathBuf>,
-    /// Take only peers that show a certificate
+    /// Require certificates from peers
     #[arg(long, env = "CONCUR_PEER_CLIENT_CERT_AUTH")]
     peer_client_cert_auth: bool,
-    /// The authorities that peers' certificates must be signed by
+    /// CA certificates for verifying peers
     #[arg(long, env = "CONCUR_PEER_TRUSTED_CA_FILE", value_name = "FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
-    /// Certificates of peers that count no more
+    /// Certificate revocation list for peers
     #[arg(long, env = "CONCUR_PEER_CRL_FILE", value_name = "FILE")]
     peer_crl_file: Option<PathBuf>,
-    /// Common names of peers' certificates that are taken
+    /// Allowed common names in peer certificates
     #[arg(long, env = "CONCUR_PEER_CERT_ALLOWED_CN", value_name = "NAME,…", value_delimiter = ',')]
     peer_cert_allowed_cn: Vec<String>,
-    /// Host names of peers' certificates that are taken
+    /// Allowed host names in peer certificates
     #[arg(long, env = "CONCUR_PEER_CERT_ALLOWED_HOSTNAME", value_name = "HOST,…", value_delimiter = ',')]
     peer_cert_allowed_hostname: Vec<String>,
-    /// Show peers a certificate that this node makes, and verify none
+    /// Use a self-signed certificate for peer connections, and do not verify peers
     #[arg(long, env = "CONCUR_PEER_AUTO_TLS")]
     peer_auto_tls: bool,
-    /// For how many years a certificate counts that this node makes [default: 1]
+    /// Validity of self-signed certificates, in years [default: 1]
     #[arg(long, env = "CONCUR_SELF_SIGNED_CERT_VALIDITY", value_name = "YEARS")]
     self_signed_cert_validity: Option<u32>,
-    /// Cipher suites that are spoken [default: all that are sound]
+    /// Allowed cipher suites [default: all supported suites]
     #[arg(long, env = "CONCUR_CIPHER_SUITES", value_name = "NAME,…", value_delimiter = ',')]
     cipher_suites: Vec<String>,
-    /// The oldest version that is spoken [default: TLS1.2]
+    /// Minimum TLS version [default: TLS1.2]
     #[arg(long, env = "CONCUR_TLS_MIN_VERSION", value_enum, value_name = "VERSION")]
     tls_min_version: Option<TlsVersion>,
-    /// The newest version that is spoken [default: TLS1.3]
+    /// Maximum TLS version [default: TLS1.3]
     #[arg(long, env = "CONCUR_TLS_MAX_VERSION", value_enum, value_name = "VERSION")]
     tls_max_version: Option<TlsVersion>,
 }
@@ -91,50 +91,50 @@ impl TlsVersion {
     }
 }
 
-impl TlsFlags {
-    /// Puts what the flags say over what a file says.
-    pub(crate) fn over(&self, security: &mut Security) -> Outcome {
-        self.over_clients(&mut security.client);
-        self.over_peers(&mut security.peer);
+impl TlsArgs {
+    /// Overrides the file's settings with the flags.
+    pub(crate) fn apply(&self, security: &mut Security) -> Outcome {
+        self.apply_client_flags(&mut security.client);
+        self.apply_peer_flags(&mut security.peer);
         security.self_signed_years = self.self_signed_cert_validity.unwrap_or(security.self_signed_years);
         let rules = &mut security.rules;
-        listed(&mut rules.cipher_suites, &self.cipher_suites);
+        override_list(&mut rules.cipher_suites, &self.cipher_suites);
         rules.version_min = self.tls_min_version.map_or(rules.version_min, TlsVersion::version);
         rules.version_max = self.tls_max_version.map_or(rules.version_max, TlsVersion::version);
         rules.check().map_err(|error| Failure::new(Exit::Invalid, error.to_string()))
     }
 
-    fn over_clients(&self, tls: &mut TlsOptions) {
-        named(&mut tls.cert_file, self.cert_file.as_ref());
-        named(&mut tls.key_file, self.key_file.as_ref());
-        named(&mut tls.trusted_ca_file, self.trusted_ca_file.as_ref());
-        named(&mut tls.crl_file, self.client_crl_file.as_ref());
+    fn apply_client_flags(&self, tls: &mut TlsOptions) {
+        override_path(&mut tls.cert_file, self.cert_file.as_ref());
+        override_path(&mut tls.key_file, self.key_file.as_ref());
+        override_path(&mut tls.trusted_ca_file, self.trusted_ca_file.as_ref());
+        override_path(&mut tls.crl_file, self.client_crl_file.as_ref());
         tls.client_cert_auth |= self.client_cert_auth;
         tls.auto |= self.auto_tls;
-        listed(&mut tls.allowed_hosts, &self.client_cert_allowed_hostname);
+        override_list(&mut tls.allowed_hosts, &self.client_cert_allowed_hostname);
     }
 
-    fn over_peers(&self, tls: &mut TlsOptions) {
-        named(&mut tls.cert_file, self.peer_cert_file.as_ref());
-        named(&mut tls.key_file, self.peer_key_file.as_ref());
-        named(&mut tls.client_cert_file, self.peer_client_cert_file.as_ref());
-        named(&mut tls.client_key_file, self.peer_client_key_file.as_ref());
-        named(&mut tls.trusted_ca_file, self.peer_trusted_ca_file.as_ref());
-        named(&mut tls.crl_file, self.peer_crl_file.as_ref());
+    fn apply_peer_flags(&self, tls: &mut TlsOptions) {
+        override_path(&mut tls.cert_file, self.peer_cert_file.as_ref());
+        override_path(&mut tls.key_file, self.peer_key_file.as_ref());
+        override_path(&mut tls.client_cert_file, self.peer_client_cert_file.as_ref());
+        override_path(&mut tls.client_key_file, self.peer_client_key_file.as_ref());
+        override_path(&mut tls.trusted_ca_file, self.peer_trusted_ca_file.as_ref());
+        override_path(&mut tls.crl_file, self.peer_crl_file.as_ref());
         tls.client_cert_auth |= self.peer_client_cert_auth;
         tls.auto |= self.peer_auto_tls;
-        listed(&mut tls.allowed_names, &self.peer_cert_allowed_cn);
-        listed(&mut tls.allowed_hosts, &self.peer_cert_allowed_hostname);
+        override_list(&mut tls.allowed_names, &self.peer_cert_allowed_cn);
+        override_list(&mut tls.allowed_hosts, &self.peer_cert_allowed_hostname);
     }
 }
 
-fn named(path: &mut PathBuf, flag: Option<&PathBuf>) {
+fn override_path(path: &mut PathBuf, flag: Option<&PathBuf>) {
     if let Some(flag) = flag {
         path.clone_from(flag);
     }
 }
 
-fn listed(list: &mut Vec<String>, flag: &[String]) {
+fn override_list(list: &mut Vec<String>, flag: &[String]) {
     if !flag.is_empty() {
         *list = flag.to_vec();
     }

@@ -1,18 +1,19 @@
-//! Golden output: each file in `tests/golden` has commands with their output and exit codes. Some pages of the manual have output too.
+//! Golden tests. Each file in `tests/golden` lists commands with their output and exit codes. Output shown in the documentation is checked
+//! too.
 //!
-//! `$` is a command, with variables in front; `>` a line on standard output, `!` one on standard error, `=` the exit code. The word
-//! `{closed}` is the address of a port where nobody listens. `cargo xtask bless` rewrites the files.
+//! `$` is a command, optionally preceded by variables; `>` is a line of standard output, `!` a line of standard error, and `=` the exit
+//! code. `{closed}` stands for the address of a closed port. `cargo xtask bless` regenerates the files.
 
 use concur_testkit::{free_address, golden};
 use std::fmt::Write;
 use std::path::Path;
 use std::process::Stdio;
 
-/// Cuts a command line at spaces outside double quotes.
-fn words(line: &str) -> Vec<String> {
+/// Splits a command line at spaces outside double quotes.
+fn split_words(line: &str) -> Vec<String> {
     let (mut words, mut quoted) = (vec![String::new()], false);
-    for letter in line.chars() {
-        match letter {
+    for character in line.chars() {
+        match character {
             '"' => quoted = !quoted,
             ' ' if !quoted => words.push(String::new()),
             other => words.last_mut().unwrap().push(other),
@@ -22,64 +23,64 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-fn run(line: &str, folder: &Path) -> String {
+fn run(line: &str, directory: &Path) -> String {
     let closed = free_address();
-    let words = words(&line.replace("{closed}", &closed));
-    let program = words.iter().position(|word| word == "concur").expect("every command is one of concur's");
+    let words = split_words(&line.replace("{closed}", &closed));
+    let program = words.iter().position(|word| word == "concur").expect("every command runs concur");
     let mut command = crate::concur();
     for variable in &words[..program] {
-        let (name, value) = variable.split_once('=').expect("what stands before the program are variables");
+        let (name, value) = variable.split_once('=').expect("only variables precede the command");
         command.env(name, value);
     }
-    let output = command.args(&words[program + 1..]).current_dir(folder).stdin(Stdio::null()).output().unwrap();
-    let mut said = format!("$ {line}\n");
+    let output = command.args(&words[program + 1..]).current_dir(directory).stdin(Stdio::null()).output().unwrap();
+    let mut transcript = format!("$ {line}\n");
     for (mark, text) in [('>', output.stdout), ('!', output.stderr)] {
         for line in String::from_utf8(text).unwrap().replace(&closed, "{closed}").lines() {
-            writeln!(said, "{}", format!("{mark} {line}").trim_end()).unwrap();
+            writeln!(transcript, "{}", format!("{mark} {line}").trim_end()).unwrap();
         }
     }
-    writeln!(said, "= {}", output.status.code().unwrap()).unwrap();
-    said
+    writeln!(transcript, "= {}", output.status.code().unwrap()).unwrap();
+    transcript
 }
 
 #[test]
-fn each_command_says_what_its_file_shows() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+fn command_output_matches_golden_files() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let (mut seen, mut results) = (0, Vec::new());
-    for entry in std::fs::read_dir(&folder).unwrap() {
+    for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_none_or(|extension| extension != "txt") {
             continue;
         }
-        let wanted = std::fs::read_to_string(&path).unwrap();
-        let commands: Vec<&str> = wanted.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
+        let expected = std::fs::read_to_string(&path).unwrap();
+        let commands: Vec<&str> = expected.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
         seen += commands.len();
-        let got = commands.iter().map(|line| run(line, &folder)).collect::<Vec<_>>().join("\n");
-        results.push(golden::check(&path, &got));
+        let actual = commands.iter().map(|line| run(line, &directory)).collect::<Vec<_>>().join("\n");
+        results.push(golden::check(&path, &actual));
     }
     assert!(seen >= 20, "only {seen} commands");
     golden::assert_all(results);
 }
 
-/// A page's block that shows what a command prints: the line before it names the command.
-const PRINTED: &str = "<!-- printed by: concur ";
+/// The marker before a documentation block that shows a command's output. It continues with the command's arguments.
+const OUTPUT_MARKER: &str = "<!-- printed by: concur ";
 
-fn printed(arguments: &str) -> String {
-    let said = run(&format!("concur {arguments}"), Path::new(env!("CARGO_MANIFEST_DIR")));
+fn command_output(arguments: &str) -> String {
+    let transcript = run(&format!("concur {arguments}"), Path::new(env!("CARGO_MANIFEST_DIR")));
     let lines: Vec<&str> =
-        said.lines().filter_map(|line| line.strip_prefix('>')).map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+        transcript.lines().filter_map(|line| line.strip_prefix('>')).map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
     lines.join("\n")
 }
 
-/// The page with each such block as its command prints it now, and how many there are.
-fn fresh(page: &str) -> (String, usize) {
+/// Returns the page with every marked block regenerated, and the number of those blocks.
+fn refresh_page(page: &str) -> (String, usize) {
     let (mut new, mut rest, mut blocks) = (String::new(), page, 0);
-    while let Some(at) = rest.find(PRINTED) {
-        let command = rest[at + PRINTED.len()..].lines().next().unwrap().trim_end_matches(" -->");
-        let begin = at + rest[at..].find("```text\n").expect("a block of text follows") + "```text\n".len();
-        let end = begin + rest[begin..].find("\n```").expect("it ends");
+    while let Some(at) = rest.find(OUTPUT_MARKER) {
+        let command = rest[at + OUTPUT_MARKER.len()..].lines().next().unwrap().trim_end_matches(" -->");
+        let begin = at + rest[at..].find("```text\n").expect("a text block follows the marker") + "```text\n".len();
+        let end = begin + rest[begin..].find("\n```").expect("the block is closed");
         new.push_str(&rest[..begin]);
-        new.push_str(&printed(command));
+        new.push_str(&command_output(command));
         rest = &rest[end..];
         blocks += 1;
     }
@@ -87,13 +88,13 @@ fn fresh(page: &str) -> (String, usize) {
 }
 
 #[test]
-fn pages_show_what_commands_print() {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let docs = std::fs::read_dir(top.join("docs")).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+fn documented_output_is_up_to_date() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
     let (mut blocks, mut results) = (0, Vec::new());
-    for path in docs.chain([top.join("README.md")]) {
+    for path in docs.chain([root.join("README.md")]) {
         let page = std::fs::read_to_string(&path).unwrap();
-        let (new, found) = fresh(&page);
+        let (new, found) = refresh_page(&page);
         blocks += found;
         results.push(golden::check(&path, &new));
     }

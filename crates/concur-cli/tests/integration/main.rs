@@ -14,7 +14,7 @@ fn concur() -> Command {
     clean_command(env!("CARGO_BIN_EXE_concur"), "concur")
 }
 
-/// The program under the name that makes it start as etcd does.
+/// Returns the binary invoked as `etcd`.
 fn etcd() -> Command {
     clean_command(env!("CARGO_BIN_EXE_concur"), "etcd")
 }

@@ -3,9 +3,9 @@
 use concur_testkit::TempDir;
 use std::path::Path;
 
-/// The exit code, standard output and standard error.
+/// Runs `concur`, and returns the exit code, standard output and standard error.
 fn concur(dir: &Path, args: &str) -> (Option<i32>, String, String) {
-    let output = crate::concur().args(args.split(' ')).current_dir(dir).output().expect("it runs");
+    let output = crate::concur().args(args.split(' ')).current_dir(dir).output().expect("concur runs");
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
@@ -40,5 +40,5 @@ fn learn_writes_the_lessons_of_one_strategy() {
         ["compare-write.html", "epaxos-conflict.html", "epaxos-failure.html", "epaxos-write.html", "index.html", "read-levels.html"]
     );
     let (code, _, error) = concur(&dir, "learn nope");
-    assert!(code == Some(3) && error.contains("no strategy is called `nope`") && !dir.join("learn").exists(), "{error}");
+    assert!(code == Some(3) && error.contains("unknown strategy `nope`") && !dir.join("learn").exists(), "{error}");
 }

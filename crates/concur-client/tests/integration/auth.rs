@@ -1,7 +1,7 @@
-//! Users and tokens in a cluster in this program: every member knows them, whatever the strategy, and every front end checks them.
+//! Authentication in an in-process cluster: users and tokens are valid on every member under any strategy, and every frontend checks them.
 
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
-use concur_client::kv::{Asker, Command, Kv, Put, Query};
+use concur_client::kv::{Account, Command, Kv, Put, Query};
 use concur_core::Wire;
 use concur_proto::concur::v1 as native;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-async fn cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
+async fn start_cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
     let heartbeat = Duration::from_millis(50);
     let timeouts = Timeouts { heartbeat, election: 20 * heartbeat, request: Duration::from_secs(60), ..Timeouts::default() };
     let cluster = System { quorum_size: 3, timeouts, ..system }.concur().await.unwrap();
@@ -24,8 +24,8 @@ async fn cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
     (cluster, channels)
 }
 
-/// Adds root and alice, who may write `a`, each at another member; auth is on when it returns.
-async fn enable(channels: &[Channel]) {
+/// Adds root, and alice with write access to `a`, through different members, then enables auth.
+async fn enable_auth(channels: &[Channel]) {
     let mut auth: Vec<_> = channels.iter().cloned().map(AuthClient::new).collect();
     let user = |name: &str| pb::AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() };
     let grant = |user: &str, role: &str| pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
@@ -37,22 +37,22 @@ async fn enable(channels: &[Channel]) {
     auth[1].role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(perm) }).await.unwrap();
     auth[2].user_grant_role(grant("alice", "r")).await.unwrap();
     auth[0].auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    settle(channels).await;
+    wait_for_all_members(channels).await;
 }
 
-/// Waits until every member has applied what was acknowledged: one that is behind has its callers look again, as in etcd.
-async fn settle(channels: &[Channel]) {
+/// Waits until every member has applied all acknowledged writes. As in etcd, a lagging member makes its callers retry.
+async fn wait_for_all_members(channels: &[Channel]) {
     for channel in channels {
         AuthClient::new(channel.clone()).auth_status(pb::AuthStatusRequest {}).await.unwrap();
     }
 }
 
-async fn enter(channel: &Channel, name: &str) -> String {
+async fn authenticate(channel: &Channel, name: &str) -> String {
     let request = pb::AuthenticateRequest { name: name.into(), password: "secret".into() };
     AuthClient::new(channel.clone()).authenticate(request).await.unwrap().into_inner().token
 }
 
-fn with<T>(message: T, token: &str) -> Request<T> {
+fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("token", token.parse().unwrap());
     request
@@ -66,72 +66,73 @@ fn code<T>(result: Result<T, Status>) -> Code {
     result.err().map_or(Code::Ok, |status| status.code())
 }
 
-async fn every_member_knows_a_token(system: System) {
-    let (cluster, channels) = cluster(system).await;
-    enable(&channels).await;
-    for from in &channels {
-        let alice = enter(from, "alice").await;
-        for at in &channels {
-            let mut kv = KvClient::new(at.clone());
-            kv.put(with(put("a"), &alice)).await.unwrap();
-            assert_eq!(code(kv.put(with(put("b"), &alice)).await), Code::PermissionDenied);
+async fn check_token_on_every_member(system: System) {
+    let (cluster, channels) = start_cluster(system).await;
+    enable_auth(&channels).await;
+    for issuer in &channels {
+        let alice = authenticate(issuer, "alice").await;
+        for channel in &channels {
+            let mut kv = KvClient::new(channel.clone());
+            kv.put(with_token(put("a"), &alice)).await.unwrap();
+            assert_eq!(code(kv.put(with_token(put("b"), &alice)).await), Code::PermissionDenied);
             let range = pb::RangeRequest { key: "a".into(), ..Default::default() };
-            assert_eq!(kv.range(with(range.clone(), &alice)).await.unwrap().into_inner().count, 1);
+            assert_eq!(kv.range(with_token(range.clone(), &alice)).await.unwrap().into_inner().count, 1);
             assert_eq!(code(kv.range(range).await), Code::InvalidArgument);
         }
     }
-    let (root, alice) = (enter(&channels[0], "root").await, enter(&channels[1], "alice").await);
+    let (root, alice) = (authenticate(&channels[0], "root").await, authenticate(&channels[1], "alice").await);
     let mut auth = AuthClient::new(channels[2].clone());
-    auth.role_delete(with(pb::AuthRoleDeleteRequest { role: "r".into() }, &root)).await.unwrap();
-    settle(&channels).await;
-    for at in &channels {
-        assert_eq!(code(KvClient::new(at.clone()).put(with(put("a"), &alice)).await), Code::PermissionDenied);
+    auth.role_delete(with_token(pb::AuthRoleDeleteRequest { role: "r".into() }, &root)).await.unwrap();
+    wait_for_all_members(&channels).await;
+    for channel in &channels {
+        assert_eq!(code(KvClient::new(channel.clone()).put(with_token(put("a"), &alice)).await), Code::PermissionDenied);
     }
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn every_member_knows_a_token_with_a_leader() {
-    every_member_knows_a_token(System { decision_making: Leadership::Raft.into(), ..System::default() }).await;
+async fn token_is_valid_on_every_member_with_a_leader() {
+    check_token_on_every_member(System { decision_making: Leadership::Raft.into(), ..System::default() }).await;
 }
 
 #[tokio::test]
-async fn every_member_knows_a_token_without_a_leader() {
-    every_member_knows_a_token(System { decision_making: Optimistic::EPaxos.into(), ..System::default() }).await;
+async fn token_is_valid_on_every_member_without_a_leader() {
+    check_token_on_every_member(System { decision_making: Optimistic::EPaxos.into(), ..System::default() }).await;
 }
 
 #[tokio::test]
-async fn the_native_door_is_guarded_too() {
-    let (cluster, channels) = cluster(System { decision_making: Leadership::Raft.into(), ..System::default() }).await;
-    enable(&channels).await;
-    let (root, alice) = (enter(&channels[0], "root").await, enter(&channels[0], "alice").await);
-    let mut door = ConcurClient::new(channels[0].clone());
+async fn native_frontend_enforces_auth() {
+    let (cluster, channels) = start_cluster(System { decision_making: Leadership::Raft.into(), ..System::default() }).await;
+    enable_auth(&channels).await;
+    let (root, alice) = (authenticate(&channels[0], "root").await, authenticate(&channels[0], "alice").await);
+    let mut client = ConcurClient::new(channels[0].clone());
     let execute = |command: Command| native::ExecuteRequest { command: command.to_bytes(), ..Default::default() };
     let read = |query: Query| native::ReadRequest { query: query.to_bytes(), ..Default::default() };
-    let of = |key: &'static str| Command::Put(Put { key: key.into(), ..Put::default() });
-    let refused = |reply: bytes::Bytes| matches!(concur_client::kv::Reply::from_bytes(&reply), Ok(concur_client::kv::Reply::Refused(_)));
-    // Judged by the store, as everybody else's.
-    assert!(refused(door.execute(execute(of("a"))).await.unwrap().into_inner().reply));
-    assert!(refused(door.execute(with(execute(of("b")), &alice)).await.unwrap().into_inner().reply));
-    assert!(!refused(door.execute(with(execute(of("a")), &alice)).await.unwrap().into_inner().reply));
-    assert_eq!(code(door.execute(with(execute(of("a")), "nobodys.1")).await), Code::Unauthenticated);
-    // Nothing from outside says whose it is.
-    assert_eq!(code(door.execute(execute(of("b").by_node())).await), Code::InvalidArgument);
-    assert_eq!(code(door.execute(with(execute(of("b").by_node()), &alice)).await), Code::InvalidArgument);
-    let forged = Query::As { asker: Asker::Node, query: Box::new(Query::Users) };
-    assert_eq!(code(door.read(with(read(forged), &alice)).await), Code::InvalidArgument);
-    // What the store does not judge.
-    assert_eq!(code(door.status(native::StatusRequest {}).await), Code::InvalidArgument);
-    assert_eq!(code(door.status(with(native::StatusRequest {}, &alice)).await), Code::Ok);
-    assert_eq!(code(door.snapshot(native::SnapshotRequest::default()).await), Code::InvalidArgument);
-    assert_eq!(code(door.snapshot(with(native::SnapshotRequest::default(), &alice)).await), Code::PermissionDenied);
-    assert_eq!(code(door.snapshot(with(native::SnapshotRequest::default(), &root)).await), Code::Ok);
-    assert_eq!(code(door.change(with(native::ChangeRequest::default(), &alice)).await), Code::PermissionDenied);
-    assert_eq!(code(door.open_session(native::OpenSessionRequest { session: 5, ..Default::default() }).await), Code::InvalidArgument);
+    let put_command = |key: &'static str| Command::Put(Put { key: key.into(), ..Put::default() });
+    let is_rejected =
+        |reply: bytes::Bytes| matches!(concur_client::kv::Reply::from_bytes(&reply), Ok(concur_client::kv::Reply::Refused(_)));
+    // The store authorises these commands like those of any other frontend.
+    assert!(is_rejected(client.execute(execute(put_command("a"))).await.unwrap().into_inner().reply));
+    assert!(is_rejected(client.execute(with_token(execute(put_command("b")), &alice)).await.unwrap().into_inner().reply));
+    assert!(!is_rejected(client.execute(with_token(execute(put_command("a")), &alice)).await.unwrap().into_inner().reply));
+    assert_eq!(code(client.execute(with_token(execute(put_command("a")), "nobodys.1")).await), Code::Unauthenticated);
+    // An external request cannot assert its own identity.
+    assert_eq!(code(client.execute(execute(put_command("b").by_node())).await), Code::InvalidArgument);
+    assert_eq!(code(client.execute(with_token(execute(put_command("b").by_node()), &alice)).await), Code::InvalidArgument);
+    let forged = Query::As { asker: Account::Node, query: Box::new(Query::Users) };
+    assert_eq!(code(client.read(with_token(read(forged), &alice)).await), Code::InvalidArgument);
+    // Requests that the store does not authorise itself.
+    assert_eq!(code(client.status(native::StatusRequest {}).await), Code::InvalidArgument);
+    assert_eq!(code(client.status(with_token(native::StatusRequest {}, &alice)).await), Code::Ok);
+    assert_eq!(code(client.snapshot(native::SnapshotRequest::default()).await), Code::InvalidArgument);
+    assert_eq!(code(client.snapshot(with_token(native::SnapshotRequest::default(), &alice)).await), Code::PermissionDenied);
+    assert_eq!(code(client.snapshot(with_token(native::SnapshotRequest::default(), &root)).await), Code::Ok);
+    assert_eq!(code(client.change(with_token(native::ChangeRequest::default(), &alice)).await), Code::PermissionDenied);
+    assert_eq!(code(client.open_session(native::OpenSessionRequest { session: 5, ..Default::default() }).await), Code::InvalidArgument);
     let create = native::WatchCreate { id: 1, key: "b".into(), ..Default::default() };
-    let asked = native::WatchRequest { request: Some(native::watch_request::Request::Create(create)) };
-    let mut watching = door.watch(with(tokio_stream::iter([asked]), &alice)).await.unwrap().into_inner();
-    let reply = watching.message().await.unwrap().unwrap();
+    let request = native::WatchRequest { request: Some(native::watch_request::Request::Create(create)) };
+    let mut watcher = client.watch(with_token(tokio_stream::iter([request]), &alice)).await.unwrap().into_inner();
+    let reply = watcher.message().await.unwrap().unwrap();
     assert!(reply.ended.contains("permission denied"), "{reply:?}");
     cluster.stop().await.unwrap();
 }

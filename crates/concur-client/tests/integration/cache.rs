@@ -1,4 +1,4 @@
-//! Caches of a prefix, against a cluster in this program, through a relay that the test cuts and redirects.
+//! Prefix caches against an in-process cluster, through a proxy that the tests cut and redirect.
 
 use concur::{Cluster, Kv, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, Op, Put, Txn};
@@ -26,11 +26,11 @@ fn options(address: SocketAddr) -> Options {
     Options { timeout: Duration::from_secs(30), ..Options::new([address.to_string()]) }
 }
 
-/// A client, and where its connections lead. Each change breaks them.
-async fn relayed(to: SocketAddr) -> (Store, watch::Sender<Option<SocketAddr>>) {
+/// A client behind a proxy, and the proxy's target. Each change of the target breaks the open connections.
+async fn client_via_proxy(to: SocketAddr) -> (Store, watch::Sender<Option<SocketAddr>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let store = Store::open(options(listener.local_addr().unwrap())).unwrap();
-    let (relay, target) = watch::channel(Some(to));
+    let (proxy, target) = watch::channel(Some(to));
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let mut target = target.clone();
@@ -45,13 +45,13 @@ async fn relayed(to: SocketAddr) -> (Store, watch::Sender<Option<SocketAddr>>) {
             });
         }
     });
-    (store, relay)
+    (store, proxy)
 }
 
-async fn until(holds: impl Fn() -> bool) {
+async fn wait_until(condition: impl Fn() -> bool) {
     let (began, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(5)));
-    while !holds() {
-        assert!(began.elapsed() < Duration::from_secs(30), "it did not happen");
+    while !condition() {
+        assert!(began.elapsed() < Duration::from_secs(30), "timed out waiting for the condition");
         ticks.tick().await;
     }
 }
@@ -84,9 +84,9 @@ async fn cache_loads_all_pages_and_follows_its_prefix() {
 }
 
 #[tokio::test]
-async fn cache_keeps_its_bound_and_never_goes_back_between_members() {
+async fn cache_is_bounded_and_monotonic_across_members() {
     let (cluster, writer) = start(System::default()).await;
-    let (reader, relay) = relayed(address(&cluster, 1)).await;
+    let (reader, proxy) = client_via_proxy(address(&cluster, 1)).await;
     let cache = reader.cache("p/", LENIENT).await.unwrap();
     let (mut acknowledged, mut last) = (Vec::new(), cache.entries().unwrap().revision);
     for round in 0..90 {
@@ -94,15 +94,15 @@ async fn cache_keeps_its_bound_and_never_goes_back_between_members() {
         acknowledged.push((written, Instant::now()));
         if round % 10 == 9 {
             cache.wait_for(written).await.unwrap();
-            relay.send_replace(Some(address(&cluster, round % 3)));
+            proxy.send_replace(Some(address(&cluster, round % 3)));
         }
-        let (asked, seen) = (Instant::now(), cache.entries().unwrap());
+        let (read_at, seen) = (Instant::now(), cache.entries().unwrap());
         assert!(seen.revision >= last);
         last = seen.revision;
         let value = acknowledged.iter().position(|(revision, _)| *revision == last).map(|round| round.to_string());
         assert_eq!(seen.value.into_values().collect::<Vec<_>>(), value.map_or(Vec::new(), |value| vec![value; 2]));
         if let Freshness::Bounded(age) = seen.level {
-            assert!(acknowledged.iter().all(|(revision, at)| *revision <= last || asked - *at <= age));
+            assert!(acknowledged.iter().all(|(revision, at)| *revision <= last || read_at - *at <= age));
         }
     }
     cluster.stop().await.unwrap();
@@ -111,49 +111,49 @@ async fn cache_keeps_its_bound_and_never_goes_back_between_members() {
 #[tokio::test]
 async fn cache_reloads_after_a_compaction() {
     let (cluster, writer) = start(System::default()).await;
-    let (reader, relay) = relayed(address(&cluster, 0)).await;
+    let (reader, proxy) = client_via_proxy(address(&cluster, 0)).await;
     writer.put("p/old", "1").await.unwrap();
     let cache = reader.cache("p/", LENIENT).await.unwrap();
-    relay.send_replace(None);
-    until(|| cache.entries().unwrap().level == Freshness::Monotonic).await;
+    proxy.send_replace(None);
+    wait_until(|| cache.entries().unwrap().level == Freshness::Monotonic).await;
     writer.delete("p/old").await.unwrap();
     let revision = writer.put("p/new", "2").await.unwrap().value.revision;
     writer.execute(Command::Compact { revision }).await.unwrap();
     assert_eq!(keys(&cache), ["p/old"]);
-    relay.send_replace(Some(address(&cluster, 0)));
-    until(|| matches!(cache.entries().unwrap().level, Freshness::Bounded(_))).await;
+    proxy.send_replace(Some(address(&cluster, 0)));
+    wait_until(|| matches!(cache.entries().unwrap().level, Freshness::Bounded(_))).await;
     assert_eq!(keys(&cache), ["p/new"]);
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn cache_at_a_member_without_a_quorum_refuses_or_degrades() {
+async fn cache_without_a_quorum_fails_or_degrades() {
     let (cluster, store) = start(System::default()).await;
     store.put("p/k", "v").await.unwrap();
     let (strict, lenient) = (store.cache("p/", STRICT).await.unwrap(), store.cache("p/", LENIENT).await.unwrap());
     let opened = Instant::now();
-    until(|| opened.elapsed() > STRICT.staleness_max * 2 && strict.get("p/k").is_ok()).await;
-    cluster.members()[1..].iter().for_each(concur::Running::leave);
-    until(|| matches!(strict.get("p/k"), Err(ClientError::NotDone(_)))).await;
-    until(|| lenient.get("p/k").unwrap().level == Freshness::Monotonic).await;
+    wait_until(|| opened.elapsed() > STRICT.staleness_max * 2 && strict.get("p/k").is_ok()).await;
+    cluster.members()[1..].iter().for_each(concur::RunningMember::request_stop);
+    wait_until(|| matches!(strict.get("p/k"), Err(ClientError::NotDone(_)))).await;
+    wait_until(|| lenient.get("p/k").unwrap().level == Freshness::Monotonic).await;
     assert_eq!(lenient.get("p/k").unwrap().value, Some("v".into()));
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn cache_takes_nothing_from_another_history() {
+async fn cache_rejects_another_history() {
     let (cluster, _) = start(System::default()).await;
-    let (other, stranger) = start(System { cluster_token: "other".into(), ..System::default() }).await;
-    stranger.put("p/strange", "v").await.unwrap();
-    let (reader, relay) = relayed(address(&cluster, 0)).await;
+    let (other, other_store) = start(System { cluster_token: "other".into(), ..System::default() }).await;
+    other_store.put("p/strange", "v").await.unwrap();
+    let (reader, proxy) = client_via_proxy(address(&cluster, 0)).await;
     let cache = reader.cache("p/", LENIENT).await.unwrap();
-    relay.send_replace(Some(address(&other, 0)));
-    until(|| cache.entries().inspect(|seen| assert!(seen.value.is_empty())).is_err()).await;
-    assert!(matches!(cache.entries(), Err(ClientError::Refused(why)) if why.contains("another history")));
+    proxy.send_replace(Some(address(&other, 0)));
+    wait_until(|| cache.entries().inspect(|seen| assert!(seen.value.is_empty())).is_err()).await;
+    assert!(matches!(cache.entries(), Err(ClientError::Refused(message)) if message.contains("another history")));
 }
 
 #[tokio::test]
-async fn cache_refuses_what_it_cannot_keep() {
+async fn cache_rejects_oversized_prefixes_and_per_key_namespaces() {
     let orders = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("orders") };
     let (cluster, store) = start(System { namespaces: vec![orders], ..System::default() }).await;
     let small = CacheOptions { bytes_max: 200, ..LENIENT };
@@ -162,7 +162,7 @@ async fn cache_refuses_what_it_cannot_keep() {
         cache.wait_for(store.put("p/1", "v").await.unwrap().value.revision).await.unwrap();
     }
     store.put("p/2", "v").await.unwrap();
-    until(|| matches!(cache.get("p/1"), Err(ClientError::Options(_)))).await;
+    wait_until(|| matches!(cache.get("p/1"), Err(ClientError::Options(_)))).await;
     assert!(matches!(store.cache("p/", small).await, Err(ClientError::Options(_))));
     let orders = Store::open(Options { namespace: "orders".into(), ..options(address(&cluster, 0)) }).unwrap();
     assert!(matches!(orders.cache("p/", STRICT).await, Err(ClientError::Refused(_))));

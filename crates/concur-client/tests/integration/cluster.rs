@@ -1,4 +1,4 @@
-//! The client against a cluster in this program, over real sockets.
+//! The client against an in-process cluster, over real sockets.
 
 use concur::{Cluster, Leadership, Namespace, Optimistic, Order, System, Timeouts};
 use concur_client::kv::{Command, Compare, DeleteRange, Kv, KvError, LeaseId, Op, Put, RangeQuery, Relation, Reply, Revision, Target, Txn};
@@ -8,7 +8,7 @@ use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ExecuteRequest, OpenSessionRequest};
 use std::time::Duration;
 
-async fn cluster() -> Cluster<Kv> {
+async fn start_cluster() -> Cluster<Kv> {
     let heartbeat = Duration::from_millis(50);
     let orders = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("orders") };
     let system = System {
@@ -30,8 +30,8 @@ fn options(endpoints: Vec<String>) -> Options {
 }
 
 #[tokio::test]
-async fn what_is_written_is_read_and_says_who_answered() {
-    let cluster = cluster().await;
+async fn writes_are_readable_and_stamped_with_the_member() {
+    let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
     let put = store.put("a", "1").await.unwrap();
     assert_eq!((put.value.revision, put.stamp.level, put.stamp.namespace.as_str()), (Revision(2), Level::Strong, "default"));
@@ -54,33 +54,33 @@ async fn what_is_written_is_read_and_says_who_answered() {
 }
 
 #[tokio::test]
-async fn a_namespace_ordered_per_key_is_served_at_every_member() {
-    let cluster = cluster().await;
-    let at = |i: usize| Options { namespace: "orders".into(), ..options(vec![endpoints(&cluster)[i].clone()]) };
+async fn per_key_namespace_is_served_at_every_member() {
+    let cluster = start_cluster().await;
+    let options_for = |i: usize| Options { namespace: "orders".into(), ..options(vec![endpoints(&cluster)[i].clone()]) };
     for i in 0..3 {
-        let store = Store::open(at(i)).unwrap();
+        let store = Store::open(options_for(i)).unwrap();
         store.put(format!("key{i}"), "v").await.unwrap();
         store.put("shared", format!("{i}")).await.unwrap();
     }
-    let store = Store::open(at(0)).unwrap();
+    let store = Store::open(options_for(0)).unwrap();
     assert_eq!(&store.get("shared", Level::Strong).await.unwrap().value.unwrap().value[..], b"2");
     let all = RangeQuery { key: "key".into(), range_end: "kez".into(), ..RangeQuery::default() };
     assert_eq!(store.range(Level::Strong, all).await.unwrap().value.count, 3);
-    let refused = store.watch(Watch { key: "shared".into(), ..Watch::default() }).await.unwrap_err();
-    assert!(matches!(&refused, ClientError::Refused(why) if why.contains("ordered per key")), "{refused}");
-    let nowhere = Store::open(Options { namespace: "nowhere".into(), ..at(0) }).unwrap();
-    let refused = nowhere.put("k", "v").await.unwrap_err();
-    assert!(matches!(&refused, ClientError::Refused(why) if why.contains("nowhere")), "{refused}");
+    let error = store.watch(Watch { key: "shared".into(), ..Watch::default() }).await.unwrap_err();
+    assert!(matches!(&error, ClientError::Refused(message) if message.contains("ordered per key")), "{error}");
+    let unknown_namespace = Store::open(Options { namespace: "nowhere".into(), ..options_for(0) }).unwrap();
+    let error = unknown_namespace.put("k", "v").await.unwrap_err();
+    assert!(matches!(&error, ClientError::Refused(message) if message.contains("nowhere")), "{error}");
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn lease_lives_while_it_is_held_and_is_lost_with_the_cluster() {
-    let cluster = cluster().await;
+async fn lease_is_kept_alive_until_the_cluster_stops() {
+    let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
     let held = store.lease(Duration::from_secs(2)).await.unwrap();
     store.put_with(Put { key: "held".into(), lease: held.id(), ..Put::default() }).await.unwrap();
-    // One that nobody keeps alive, longer than the other's first time to live.
+    // A lease without keep-alive, which outlasts the first lease's initial TTL.
     let Reply::LeaseGranted { id, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s: 4 }).await.unwrap().value else {
         panic!("no lease")
     };
@@ -90,19 +90,19 @@ async fn lease_lives_while_it_is_held_and_is_lost_with_the_cluster() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(held.is_held() && store.get("held", Level::Strong).await.unwrap().value.is_some());
-    held.end().await.unwrap();
+    held.revoke().await.unwrap();
     assert!(store.get("held", Level::Strong).await.unwrap().value.is_none());
 
     let lock = store.lock("lock", Duration::from_secs(2)).await.unwrap();
     assert!(lock.is_held());
     cluster.stop().await.unwrap();
-    tokio::time::timeout(Duration::from_secs(60), lock.lost()).await.expect("nobody renews it");
+    tokio::time::timeout(Duration::from_secs(60), lock.lost()).await.expect("the lease is lost without renewals");
     assert!(!lock.is_held());
 }
 
 #[tokio::test]
-async fn lock_has_one_holder_at_a_time_and_each_a_larger_token() {
-    let cluster = cluster().await;
+async fn lock_is_exclusive_and_fencing_tokens_increase() {
+    let cluster = start_cluster().await;
     for namespace in ["default", "orders"] {
         let tokens = std::sync::Arc::new(std::sync::Mutex::new((false, Vec::new())));
         let mut clients = tokio::task::JoinSet::new();
@@ -113,10 +113,10 @@ async fn lock_has_one_holder_at_a_time_and_each_a_larger_token() {
                 let lock = store.lock("lock", Duration::from_secs(20)).await.unwrap();
                 {
                     let mut seen = tokens.lock().unwrap();
-                    assert!(!std::mem::replace(&mut seen.0, true), "two hold the lock");
+                    assert!(!std::mem::replace(&mut seen.0, true), "two clients hold the lock");
                     seen.1.push(lock.token());
                 }
-                // Others have every chance to take it too.
+                // Give the other clients time to contend for the lock.
                 store.get("lock", Level::Strong).await.unwrap();
                 tokens.lock().unwrap().0 = false;
                 lock.release().await.unwrap();
@@ -132,8 +132,8 @@ async fn lock_has_one_holder_at_a_time_and_each_a_larger_token() {
 }
 
 #[tokio::test]
-async fn a_command_that_is_sent_twice_is_executed_once() {
-    let cluster = cluster().await;
+async fn duplicate_command_is_applied_once() {
+    let cluster = start_cluster().await;
     let mut members = Vec::new();
     for endpoint in endpoints(&cluster) {
         members.push(ConcurClient::connect(format!("http://{endpoint}")).await.unwrap());
@@ -156,19 +156,19 @@ async fn a_command_that_is_sent_twice_is_executed_once() {
 }
 
 #[tokio::test]
-async fn clients_and_watches_go_on_when_the_member_they_speak_to_stops() {
-    let cluster = cluster().await;
+async fn clients_and_watches_fail_over_when_their_member_stops() {
+    let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
     store.put("k", "0").await.unwrap();
-    let mut watching = store.watch(Watch { key: "k".into(), revision: 1, previous: true, ..Watch::default() }).await.unwrap();
-    let (mut seen, mut writes) = (watching.next().await.unwrap(), 1);
-    cluster.node("n1").unwrap().leave();
+    let mut watcher = store.watch(Watch { key: "k".into(), revision: 1, previous: true, ..Watch::default() }).await.unwrap();
+    let (mut seen, mut writes) = (watcher.next().await.unwrap(), 1);
+    cluster.node("n1").unwrap().request_stop();
     while writes < 30 {
         store.put("k", writes.to_string()).await.unwrap();
         writes += 1;
     }
     while seen.len() < writes {
-        seen.extend(watching.next().await.unwrap());
+        seen.extend(watcher.next().await.unwrap());
     }
     let values: Vec<String> = seen.iter().map(|change| String::from_utf8(change.value.clone().unwrap().to_vec()).unwrap()).collect();
     assert_eq!(values, (0..writes).map(|i| i.to_string()).collect::<Vec<_>>());
@@ -178,7 +178,7 @@ async fn clients_and_watches_go_on_when_the_member_they_speak_to_stops() {
 }
 
 #[tokio::test]
-async fn where_nobody_listens_nothing_is_done() {
+async fn refused_connection_reports_not_applied() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);

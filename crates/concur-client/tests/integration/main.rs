@@ -3,4 +3,4 @@
 mod auth;
 mod cache;
 mod cluster;
-mod levels;
+mod read_levels;

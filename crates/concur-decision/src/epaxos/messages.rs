@@ -4,27 +4,27 @@ use concur_core::{Footprint, Frontier, Instance, LaneId, Order, ReadId, Urgent, 
 
 pub use concur_core::Ballot;
 
-/// Dependencies, one number per lane: every conflicting instance of lane `l` below `0[l]` comes first.
+/// A command's dependencies as one bound per lane: the command depends on every conflicting instance below the bound.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Deps(pub Vec<u64>);
 
 impl Deps {
-    /// No dependencies, in so many lanes.
+    /// An empty dependency set for `lanes` lanes.
     pub fn none(lanes: usize) -> Self {
         Self(vec![0; lanes])
     }
 
-    /// The number for a lane.
+    /// The exclusive bound for a lane.
     pub fn below(&self, lane: LaneId) -> u64 {
         self.0.get(usize::from(lane.0)).copied().unwrap_or(0)
     }
 
-    /// Whether `instance` lies below the number for its lane.
-    pub fn lists(&self, instance: Instance) -> bool {
+    /// Whether `instance` is below the bound for its lane.
+    pub fn includes(&self, instance: Instance) -> bool {
         instance.number < self.below(instance.lane)
     }
 
-    /// Raises each number to that of `other`, if it is greater.
+    /// Takes the per-lane maximum with `other`.
     pub fn join(&mut self, other: &[u64]) {
         for (mine, theirs) in self.0.iter_mut().zip(other) {
             *mine = (*mine).max(*theirs);
@@ -38,10 +38,10 @@ impl Order for Deps {
     }
 }
 
-/// What a vote is for. An instance has one command, which its coordinator proposes once, so a message can leave it out if the receiver has
-/// it.
+/// The value in a message or record. An instance has a single command, proposed once by its coordinator, so the command can be omitted if
+/// the receiver already has it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Chosen {
+pub enum Payload {
     /// A no-op.
     Noop,
     /// The command of this instance, which the receiver already has.
@@ -50,56 +50,57 @@ pub enum Chosen {
     Command(Value),
 }
 
-/// What a voter knew about an instance when it joined a recovery's ballot.
+/// A voter's state for an instance at the time it promised a recovery ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Report {
-    /// Nothing.
-    Nothing,
-    /// It had noted the command.
+pub enum RecoveryReport {
+    /// The voter has neither pre-accepted nor accepted a value.
+    Unknown,
+    /// The voter has pre-accepted the command.
     PreAccepted {
         /// The command.
         value: Value,
         /// The coordinator's dependencies.
-        initial: Deps,
-        /// Whether this voter added none.
-        equal: bool,
+        initial_deps: Deps,
+        /// Whether the voter added no dependencies.
+        unchanged: bool,
     },
-    /// It had voted.
+    /// The voter has accepted a value.
     Accepted {
         /// The ballot of the vote.
         ballot: Ballot,
         /// The command, or a no-op.
-        chosen: Chosen,
+        payload: Payload,
         /// The dependencies.
         deps: Deps,
     },
 }
 
-/// What a voter says, after noting the command, about whether it may have been decided fast.
+/// The result of validation: whether the command may have been decided on the fast path.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It may have been, unless one of these instances is decided and does not list it. They conflict with the command, neither lists the
-    /// other, and they are undecided here.
+    /// A fast decision is possible, unless one of the suspects is decided without a dependency on the command. A suspect is a locally
+    /// undecided instance that conflicts with the command, where neither depends on the other.
     Possible {
         /// The instances, without duplicates.
-        doubts: Vec<Instance>,
+        suspects: Vec<Instance>,
     },
-    /// It was not. Either a conflicting instance is decided and neither lists the other, or too many voters would have added a dependency.
+    /// A fast decision is impossible. Either a conflicting instance is decided and neither depends on the other, or too many voters would
+    /// have added a dependency.
     Impossible,
 }
 
-/// A voter's promise: from now on each of its answers lists everything below `bounds`, whether it conflicts or not.
+/// A voter's promise that the dependencies in all its future responses include every instance below `bounds`, conflicting or not.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Pledge {
-    /// One number per lane.
+    /// One bound per lane.
     pub bounds: Vec<u64>,
-    /// What the voter noted before the pledge lies below these numbers.
-    pub noted: Vec<u64>,
+    /// Per lane, an exclusive upper bound on the instances that the voter pre-accepted before the pledge.
+    pub pre_accepted_below: Vec<u64>,
 }
 
 /// A decided instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Decided {
+pub struct Decision {
     /// The instance.
     pub instance: Instance,
     /// The command, or a no-op.
@@ -110,52 +111,52 @@ pub struct Decided {
 
 /// Consecutive instances of one lane.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Stretch {
+pub struct InstanceRange {
     /// The first instance.
     pub first: Instance,
-    /// How many instances.
+    /// The number of instances.
     pub count: u64,
 }
 
 /// The messages between replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// The coordinator asks the receiver to note a command.
+    /// The coordinator proposes a command with its initial dependencies.
     PreAccept {
         /// The instance.
         instance: Instance,
         /// The command.
         value: Value,
-        /// The conflicting instances that the coordinator knows.
+        /// The conflicting instances known to the coordinator.
         deps: Deps,
     },
-    /// The sender has noted the command.
-    PreAccepted {
+    /// The sender has pre-accepted the command.
+    PreAcceptOk {
         /// The instance.
         instance: Instance,
-        /// The dependencies with those that this voter added, if it added any.
+        /// The extended dependencies, if the voter added any.
         deps: Option<Deps>,
     },
-    /// The coordinator (at the zero ballot) or a recovering replica asks for a vote.
+    /// Phase 2a, sent by the coordinator (at ballot zero) or by a recovering replica.
     Accept {
         /// The instance.
         instance: Instance,
         /// The ballot.
         ballot: Ballot,
         /// The value.
-        chosen: Chosen,
+        payload: Payload,
         /// Its dependencies.
         deps: Deps,
     },
-    /// The sender has voted for the value.
-    Accepted {
+    /// Phase 2b: the sender has accepted the value.
+    AcceptOk {
         /// The instance.
         instance: Instance,
         /// The ballot.
         ballot: Ballot,
     },
     /// A replica's message to itself: the record of its fast commit is durable.
-    Durable {
+    FastCommitDurable {
         /// The instance.
         instance: Instance,
     },
@@ -164,209 +165,218 @@ pub enum Message {
         /// The instance.
         instance: Instance,
         /// The decided value.
-        chosen: Chosen,
+        payload: Payload,
         /// Its dependencies.
         deps: Deps,
     },
-    /// The sender recovers an instance: the receiver is to join the ballot and report what it knows.
+    /// Phase 1a of a recovery: requests a promise and the receiver's state for the instance.
     Recover {
         /// The instance.
         instance: Instance,
         /// The ballot.
         ballot: Ballot,
     },
-    /// The sender has joined the ballot.
-    Recovered {
+    /// Phase 1b of a recovery: the sender has promised the ballot.
+    RecoverOk {
         /// The instance.
         instance: Instance,
         /// The ballot.
         ballot: Ballot,
-        /// What the sender knew about the instance.
-        report: Report,
+        /// The sender's state for the instance.
+        report: RecoveryReport,
     },
-    /// The command may have been decided fast: the receiver is to note it and say what speaks against that.
+    /// The command may have been decided on the fast path: the receiver must record it and report any instances that invalidate it.
     Validate {
         /// The instance.
         instance: Instance,
-        /// The ballot, which the receiver has joined.
+        /// The recovery ballot, which the receiver has promised.
         ballot: Ballot,
         /// The command.
         value: Value,
         /// The coordinator's dependencies.
-        initial: Deps,
+        initial_deps: Deps,
     },
-    /// The sender has noted the command.
-    Validated {
+    /// The sender has recorded and validated the command.
+    ValidateOk {
         /// The instance.
         instance: Instance,
         /// The ballot.
         ballot: Ballot,
-        /// What speaks against a fast decision.
+        /// Whether a fast decision is possible.
         verdict: Verdict,
     },
-    /// The sender has joined a higher ballot.
-    Refused {
+    /// The sender has promised a higher ballot.
+    Nack {
         /// The instance.
         instance: Instance,
-        /// The ballot that it has joined.
+        /// The promised ballot.
         ballot: Ballot,
     },
-    /// The sender asks for the decisions of these instances.
-    Ask {
+    /// Requests the decisions of these instances.
+    CatchUpRequest {
         /// The instances.
-        stretches: Vec<Stretch>,
+        ranges: Vec<InstanceRange>,
     },
-    /// Decisions, in answer to `Ask`.
-    Answer {
+    /// The response to `CatchUpRequest`.
+    CatchUpResponse {
         /// The decided instances.
-        decided: Vec<Decided>,
+        decisions: Vec<Decision>,
         /// The instances that did not fit into the message.
-        rest: Option<Stretch>,
+        rest: Option<InstanceRange>,
     },
-    /// The instance is decided and applied, but the sender has dropped it.
-    Forgotten {
+    /// The instance is decided and applied, but the sender has compacted it.
+    Compacted {
         /// The instance.
         instance: Instance,
-        /// Everything that the sender has dropped.
-        gone: Frontier,
+        /// All instances whose decisions the sender no longer holds.
+        discarded: Frontier,
     },
     /// A heartbeat with the sender's progress.
-    Summary {
-        /// By lane, the number below which everything is decided there.
+    Heartbeat {
+        /// Per lane, the bound below which the sender has decided every instance.
         committed: Vec<u64>,
-        /// By lane, the number below which everything is dropped there.
-        gone: Vec<u64>,
-        /// By lane, the number below which everything is applied durably there.
+        /// Per lane, the bound below which the sender has discarded every instance.
+        discarded: Vec<u64>,
+        /// Per lane, the bound below which the sender has durably applied every instance.
         floor: Vec<u64>,
     },
-    /// What the sender will list in all later answers.
-    Pledged {
+    /// The minimum dependencies of all the sender's future responses.
+    Pledge {
         /// The pledge, which is durable.
         pledge: Pledge,
     },
-    /// The sender asks which instances conflict with its reads.
-    Query {
+    /// Requests the instances that conflict with a round of reads.
+    ReadRequest {
         /// The round of reads.
         read: ReadId,
         /// The keys that the reads touch.
         footprint: Footprint,
     },
-    /// The conflicting instances, in answer to `Query`.
-    Bounds {
+    /// The response to `ReadRequest`.
+    ReadResponse {
         /// The round of reads.
         read: ReadId,
-        /// One number per lane.
+        /// The conflicting instances, as one bound per lane.
         deps: Deps,
     },
 }
 
 impl Urgent for Message {
     fn urgent(&self) -> bool {
-        use Message::{Ask, Bounds, Query, Recover, Refused, Summary, Validated};
-        matches!(self, Recover { .. } | Validated { .. } | Refused { .. } | Ask { .. } | Summary { .. } | Query { .. } | Bounds { .. })
+        use Message::{CatchUpRequest, Heartbeat, Nack, ReadRequest, ReadResponse, Recover, ValidateOk};
+        matches!(
+            self,
+            Recover { .. }
+                | ValidateOk { .. }
+                | Nack { .. }
+                | CatchUpRequest { .. }
+                | Heartbeat { .. }
+                | ReadRequest { .. }
+                | ReadResponse { .. }
+        )
     }
 }
 
-/// How far a voter has got with an instance.
+/// The status of an instance at a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub enum Progress {
-    /// No command is noted; perhaps a ballot is joined.
+pub enum InstanceStatus {
+    /// No command is pre-accepted; a ballot may be promised.
     #[default]
     Initial,
-    /// The command and its dependencies are noted.
+    /// The command and its dependencies are pre-accepted.
     PreAccepted,
-    /// The voter has voted.
+    /// A value is accepted.
     Accepted,
     /// The instance is decided.
     Committed,
 }
 
-/// Everything that a voter knows about an instance. The ballot joined and the ballot of the vote are separate; the original EPaxos used one
-/// variable for both, and that was its error.
+/// A voter's complete state for one instance. The promised and the accepted ballot are separate; the original EPaxos used one variable for
+/// both, which made it unsafe.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Vote {
-    /// The highest ballot that the voter has joined.
-    pub joined: Ballot,
-    /// The ballot of the last vote.
-    pub voted: Ballot,
-    /// How far the voter has got.
-    pub progress: Progress,
-    /// The coordinator's command, if known; it stays when a no-op is voted for.
+    /// The highest promised ballot.
+    pub promised: Ballot,
+    /// The ballot of the last accepted value.
+    pub accepted_ballot: Ballot,
+    /// The instance's status.
+    pub status: InstanceStatus,
+    /// The coordinator's command, if known. It is kept when a no-op is accepted.
     pub command: Option<Value>,
-    /// Whether the vote or decision is for a no-op.
+    /// Whether the accepted or decided value is a no-op.
     pub noop: bool,
-    /// The coordinator's dependencies, if this voter noted the command, by pre-accepting or validating it.
-    pub initial: Deps,
-    /// The dependencies that the voter noted, voted for, or learned as decided.
+    /// The coordinator's dependencies, if this voter pre-accepted or validated the command.
+    pub initial_deps: Deps,
+    /// The pre-accepted, accepted or decided dependencies.
     pub deps: Deps,
 }
 
 /// The records that survive a crash.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Record {
-    /// The voter noted a command.
+    /// The voter pre-accepted a command.
     PreAccepted {
         /// The instance.
         instance: Instance,
         /// The command.
         value: Value,
         /// The coordinator's dependencies.
-        initial: Deps,
-        /// The same with those that this voter added, if it added any.
+        initial_deps: Deps,
+        /// The extended dependencies, if the voter added any.
         deps: Option<Deps>,
     },
-    /// The voter joined a ballot.
-    Joined {
+    /// The voter promised a ballot.
+    Promised {
         /// The instance.
         instance: Instance,
         /// The ballot.
         ballot: Ballot,
     },
-    /// The voter noted a command by validating it. `Known` if an earlier record holds the command.
+    /// The voter validated a command. The payload is `Known` if an earlier record holds the command.
     Validated {
         /// The instance.
         instance: Instance,
         /// The command.
-        chosen: Chosen,
+        payload: Payload,
         /// The coordinator's dependencies.
-        initial: Deps,
+        initial_deps: Deps,
     },
-    /// The voter voted. `Known` if an earlier record holds the command.
+    /// The voter accepted a value. The payload is `Known` if an earlier record holds the command.
     Accepted {
         /// The instance.
         instance: Instance,
         /// The ballot.
         ballot: Ballot,
         /// The value.
-        chosen: Chosen,
+        payload: Payload,
         /// Its dependencies.
         deps: Deps,
     },
-    /// From now on each answer lists everything below these numbers.
+    /// The voter pledged to include every instance below these bounds in its future dependencies.
     Pledged {
-        /// One number per lane.
+        /// One bound per lane.
         bounds: Vec<u64>,
     },
-    /// An instance is decided. `Known` if an earlier record holds the command.
+    /// An instance is decided. The payload is `Known` if an earlier record holds the command.
     Committed {
         /// The instance.
         instance: Instance,
         /// The decided value.
-        chosen: Chosen,
+        payload: Payload,
         /// Its dependencies.
         deps: Deps,
     },
-    /// The start of a checkpoint: what the replica no longer holds, and the next number in its lane.
+    /// The first record of a checkpoint: the discarded instances, and the next number in the replica's lane.
     Base {
         /// The decided and applied instances of which the replica holds at most its vote.
-        gone: Frontier,
-        /// By lane, the number below which the votes in `gone` may be lost too.
-        forgotten: Vec<u64>,
+        discarded: Frontier,
+        /// Per lane, the bound below which the votes in `discarded` may have been dropped too.
+        compacted_below: Vec<u64>,
         /// The next number in the replica's lane.
         next: u64,
     },
-    /// A replica's whole vote in one instance, in a checkpoint.
-    Whole {
+    /// In a checkpoint: the complete state of one instance.
+    Instance {
         /// The instance.
         instance: Instance,
         /// The vote.
@@ -377,48 +387,48 @@ pub enum Record {
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The heartbeat, at which the replica retries messages, catches up, recovers instances and gives up.
+    /// The heartbeat interval, which drives retries, catch-up, recovery and timeouts.
     Tick,
-    /// The end of the wait for the last answers of a fast quorum.
-    Patience,
+    /// The timeout for the last responses of a fast quorum.
+    FastQuorum,
 }
 
 wire_newtype!(Deps);
-wire_enum!(Chosen { 0 => Noop, 1 => Known, 2 => Command(value) });
-wire_enum!(Report { 0 => Nothing, 1 => PreAccepted { value, initial, equal }, 2 => Accepted { ballot, chosen, deps } });
-wire_enum!(Verdict { 0 => Possible { doubts }, 1 => Impossible });
-wire_struct!(Pledge { bounds, noted });
-wire_struct!(Decided { instance, value, deps });
-wire_struct!(Stretch { first, count });
-wire_enum!(Progress { 0 => Initial, 1 => PreAccepted, 2 => Accepted, 3 => Committed });
-wire_struct!(Vote { joined, voted, progress, command, noop, initial, deps });
+wire_enum!(Payload { 0 => Noop, 1 => Known, 2 => Command(value) });
+wire_enum!(RecoveryReport { 0 => Unknown, 1 => PreAccepted { value, initial_deps, unchanged }, 2 => Accepted { ballot, payload, deps } });
+wire_enum!(Verdict { 0 => Possible { suspects }, 1 => Impossible });
+wire_struct!(Pledge { bounds, pre_accepted_below });
+wire_struct!(Decision { instance, value, deps });
+wire_struct!(InstanceRange { first, count });
+wire_enum!(InstanceStatus { 0 => Initial, 1 => PreAccepted, 2 => Accepted, 3 => Committed });
+wire_struct!(Vote { promised, accepted_ballot, status, command, noop, initial_deps, deps });
 wire_enum!(Message {
     0 => PreAccept { instance, value, deps },
-    1 => PreAccepted { instance, deps },
-    2 => Accept { instance, ballot, chosen, deps },
-    3 => Accepted { instance, ballot },
-    4 => Durable { instance },
-    5 => Commit { instance, chosen, deps },
+    1 => PreAcceptOk { instance, deps },
+    2 => Accept { instance, ballot, payload, deps },
+    3 => AcceptOk { instance, ballot },
+    4 => FastCommitDurable { instance },
+    5 => Commit { instance, payload, deps },
     6 => Recover { instance, ballot },
-    7 => Recovered { instance, ballot, report },
-    8 => Refused { instance, ballot },
-    9 => Ask { stretches },
-    10 => Answer { decided, rest },
-    11 => Forgotten { instance, gone },
-    12 => Summary { committed, gone, floor },
-    13 => Query { read, footprint },
-    14 => Bounds { read, deps },
-    15 => Validate { instance, ballot, value, initial },
-    16 => Validated { instance, ballot, verdict },
-    17 => Pledged { pledge },
+    7 => RecoverOk { instance, ballot, report },
+    8 => Nack { instance, ballot },
+    9 => CatchUpRequest { ranges },
+    10 => CatchUpResponse { decisions, rest },
+    11 => Compacted { instance, discarded },
+    12 => Heartbeat { committed, discarded, floor },
+    13 => ReadRequest { read, footprint },
+    14 => ReadResponse { read, deps },
+    15 => Validate { instance, ballot, value, initial_deps },
+    16 => ValidateOk { instance, ballot, verdict },
+    17 => Pledge { pledge },
 });
 wire_enum!(Record {
-    0 => PreAccepted { instance, value, initial, deps },
-    1 => Joined { instance, ballot },
-    2 => Accepted { instance, ballot, chosen, deps },
-    3 => Committed { instance, chosen, deps },
-    4 => Base { gone, forgotten, next },
-    5 => Whole { instance, vote },
-    6 => Validated { instance, chosen, initial },
+    0 => PreAccepted { instance, value, initial_deps, deps },
+    1 => Promised { instance, ballot },
+    2 => Accepted { instance, ballot, payload, deps },
+    3 => Committed { instance, payload, deps },
+    4 => Base { discarded, compacted_below, next },
+    5 => Instance { instance, vote },
+    6 => Validated { instance, payload, initial_deps },
     7 => Pledged { bounds },
 });

@@ -1,95 +1,99 @@
-//! EPaxos: no leader. Any replica gets a command decided in one round trip to its nearest fast quorum, if no other command conflicts.
+//! EPaxos: leaderless consensus. Any replica commits a command in one round trip to its nearest fast quorum if no other command conflicts
+//! with it.
 //!
 //! Each voter owns a lane and proposes its commands in the instances of that lane.
 //!
-//! 1. The *coordinator* of a command tells the others which commands conflict with it, as far as it knows. They note the command
-//!    (*pre-accept*) and answer with further conflicts.
-//! 2. If a fast quorum has nothing to add, the coordinator's dependencies stand and the command is decided.
-//! 3. Otherwise the union of a slow quorum's dependencies is put to the vote, like any value in Paxos.
+//! 1. A command's *coordinator* sends it to the other voters with its *dependencies*, the conflicting commands known to the coordinator.
+//!    The voters *pre-accept* the command and respond with any further conflicts.
+//! 2. If a fast quorum adds no dependencies, the command is decided with the coordinator's dependencies (the fast path).
+//! 3. Otherwise the coordinator runs a Paxos Accept phase on the union of a slow quorum's dependencies (the slow path).
 //!
-//! Of two conflicting commands at least one lists the other as a dependency, since the quorums that noted them share a voter. Execution
-//! follows the dependencies as a graph, so every replica applies the two in the same order. A replica that misses a decision asks for it.
-//! If nobody knows it, the replica recovers the instance at a higher ballot, and the instance ends with its command or as a no-op.
+//! Of two conflicting commands at least one depends on the other, because their pre-accept quorums intersect. Execution follows the
+//! dependency graph, so every replica applies the two in the same order. A replica that misses a decision requests it. If no peer has it,
+//! the replica recovers the instance at a higher ballot, which decides either its command or a no-op.
 //!
-//! This is the corrected protocol, EPaxos\* (Ryabinin, Gotsman and Sutra, "Making Democracy Work: Fixing and Simplifying Egalitarian
-//! Paxos", 2025), of Moraru, Andersen and Kaminsky's "There Is More Consensus in Egalitarian Parliaments" (2013). Of N voters f = ⌊(N−1)/2⌋
-//! may fail; the fast path survives e failures, the greatest e ≤ f with N ≥ 2e+f−1. A slow quorum has N−f voters, a fast one N−e: 2 of 3, 3
-//! of 4, 3 of 5, 4 of 6, 5 of 7. Any two quorums share a voter.
+//! This is EPaxos\* (Ryabinin, Gotsman and Sutra, "Making Democracy Work: Fixing and Simplifying Egalitarian Paxos", 2025), the corrected
+//! version of Moraru, Andersen and Kaminsky's "There Is More Consensus in Egalitarian Parliaments" (2013). Of N voters f = ⌊(N−1)/2⌋ may
+//! fail; the fast path tolerates e failures, where e is the largest e ≤ f with N ≥ 2e+f−1. A slow quorum has N−f voters and a fast quorum
+//! N−e: 2 of 3, 3 of 4, 3 of 5, 4 of 6, 5 of 7. Any two quorums intersect.
 //!
 //! | in the papers | here |
 //! | --- | --- |
-//! | `bal`, `abal` | [`Vote::joined`], [`Vote::voted`] |
-//! | `initCmd`, `initDep` | [`Vote::command`], [`Vote::initial`] |
+//! | `bal`, `abal` | [`Vote::promised`], [`Vote::accepted_ballot`] |
+//! | `initCmd`, `initDep` | [`Vote::command`], [`Vote::initial_deps`] |
 //! | `cmd` | [`Vote::command`], or a no-op if [`Vote::noop`] |
 //! | `dep` | [`Vote::deps`] |
 //!
-//! **Why a recovery decides what a fast quorum may have decided.** The recovering replica has answers from a slow quorum Q; if one of them
-//! contains a vote, the highest vote wins, as in Paxos. Otherwise:
+//! **Why recovery preserves fast-path decisions.** The recovering replica has responses from a slow quorum Q. If any of them reports an
+//! accepted value, the one with the highest ballot wins, as in Paxos. Otherwise:
 //!
-//! - If the coordinator answered, it has joined the ballot and will not commit fast: the instance becomes a no-op.
-//! - Let R be the voters of Q that noted the command and added nothing. A fast commit leaves at most e voters of Q outside R. If more are
-//!   outside, the instance becomes a no-op.
-//! - If not, the command may have been decided with its coordinator's dependencies D. That is possible only if every conflicting command is
-//!   in D or lists this one. So all of Q durably note the command, and each voter names the conflicting commands that it knows for which
+//! - If the coordinator responded, it has promised the ballot and will not commit on the fast path: the instance becomes a no-op.
+//! - Let R be the voters of Q that pre-accepted the command without adding dependencies. A fast commit leaves at most e voters of Q outside
+//!   R. If more are outside, the instance becomes a no-op.
+//! - Otherwise the command may have been decided with its coordinator's dependencies D. That is possible only if every conflicting command
+//!   is in D or depends on this one. So all of Q durably record the command, and each voter reports the conflicting commands for which
 //!   neither holds.
-//! - If one of these is decided, this command was not decided fast (by induction over everything decided before), and the instance becomes
-//!   a no-op.
-//! - If there is none, the command is decided with D. Any conflicting command decided later lists it: its quorum shares a voter with Q, and
-//!   that voter noted this command first. If the later one is itself recovered, it finds this command in Q.
-//! - If one of them is undecided, the recovery waits for it, unless it proves that more than e voters are outside a fast quorum
-//!   (`validate`).
+//! - If one of those is decided, this command was not decided on the fast path (by induction over all earlier decisions), and the instance
+//!   becomes a no-op.
+//! - If there are none, the command is decided with D. Any conflicting command decided later depends on it: its quorum intersects Q in a
+//!   voter that recorded this command first. If the later command is itself recovered, its recovery finds this command in Q.
+//! - If one of them is undecided, the recovery waits for it, unless it proves that more than e voters are outside any fast quorum (see
+//!   `validation`).
 //!
-//! `recover` has an example.
+//! The `recovery` module has an example.
 //!
-//! **A process that restarts.** Every note, promise and vote is durable before it is answered, and the conflict index is rebuilt from the
-//! records. A fast commit is durable at the coordinator before anything follows from it: in its next run the coordinator answers
-//! recoveries, and its answer means that it did not commit fast. A restarted coordinator never resumes the zero ballot; it recovers its
-//! undecided instances at a higher ballot, like anyone's. A proposal leaves after its own record is durable, so no peer knows a higher
-//! number in the lane than the records.
+//! **Restarts.** Every pre-accept, promise and vote is durable before the response is sent, and the conflict index is rebuilt from the
+//! records. A fast commit is durable at the coordinator before it has any effect, because after a restart the coordinator's response to a
+//! recovery implies that it did not commit on the fast path. A restarted coordinator never resumes ballot zero; it recovers its undecided
+//! instances at a higher ballot, like any other replica. A proposal is sent only after its record is durable, so no peer knows a higher
+//! number in the lane than the records contain.
 //!
-//! **Dependencies are one number per lane:** every conflicting instance below it comes first. They may list more than what conflicts. The
-//! proofs need only that every conflict is listed, and that nobody added anything to a fast commit. In the coordinator's own lane its own
-//! number is exact, because its earlier commands are in its index. So voters add nothing there, and reordered messages do not cost the fast
-//! path.
+//! **Dependencies are one bound per lane:** a command depends on every conflicting instance below the bound. The bounds may
+//! over-approximate. The proofs require only that every conflict is included, and that no voter added dependencies to a fast commit. In the
+//! coordinator's own lane its bound is exact, because its earlier commands are in its index. So voters add nothing in that lane, and
+//! reordered messages do not force the slow path.
 //!
-//! **Truncation.** A replica may drop what it has applied durably ([`Floor::Local`]), so a dead voter never holds it back for ever. But it
-//! keeps an instance until all voters have applied it, or the group has gone on without them. To any question about a dropped instance it
-//! answers "decided, fetch my snapshot"; recoveries count only voters that remember; and the conflict index answers with at least the bound
-//! of what was evicted from it, so no conflict goes unlisted. A voter that dropped an instance can no longer say whether it speaks against
-//! another command. So that it need not, nothing is dropped before a slow quorum has pledged to list it (`forget`).
+//! **Compaction.** A replica may drop instances that it has durably applied ([`Floor::Local`]), so a failed voter never blocks compaction
+//! indefinitely. But it keeps an instance until all voters have applied it, or the group has moved on without them. Requests about a
+//! dropped instance get the response "decided, fetch my snapshot"; recoveries count only voters that still have the instance; and the
+//! conflict index reports at least its eviction bound, so no conflict is missed. A voter that dropped an instance can no longer check
+//! whether it invalidates another command. To make that check unnecessary, an instance is dropped only after a slow quorum has pledged to
+//! depend on it (see `compaction`).
 //!
-//! Not here: weights, an order on reads of several keys, batching, execution, at-most-once. Nor a bound on the size of a graph component:
-//! whoever submits must hold back while many of its own commands are not yet applied.
+//! Out of scope: weighted quorums, ordering of multi-key reads, batching, execution and at-most-once semantics. The size of a graph
+//! component is not bounded either: the submitter must apply backpressure while many of its own commands are unapplied.
 
 mod accept;
+mod catch_up;
 mod commit;
-mod conflicts;
-mod forget;
-mod learn;
+mod compaction;
+mod conflict_index;
+mod heartbeat;
 mod messages;
-mod pace;
-mod propose;
-mod read;
-mod recover;
+mod pre_accept;
+mod quorum_read;
+mod recovery;
 mod restart;
 mod state;
-mod validate;
+mod validation;
 
-pub use messages::{Ballot, Chosen, Decided, Deps, Message, Pledge, Progress, Record, Report, Stretch, Timer, Verdict, Vote};
+pub use messages::{
+    Ballot, Decision, Deps, InstanceRange, InstanceStatus, Message, Payload, Pledge, Record, RecoveryReport, Timer, Verdict, Vote,
+};
 pub use state::EPaxos;
 
 use concur_core::{
     Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Instance, LaneId, Ordering, Phase, Protocol, QuorumRule,
     QuorumSystem, ReplicaId, ReplicaSet, Traits, Value,
 };
-use state::{Lane, Limits};
+use state::{Lane, QuorumSizes};
 
 /// The coordinator's ballot, lower than every other.
 const ZERO: Ballot = Ballot { round: 0, owner: ReplicaId(0) };
-/// No instance number and no ballot round may be higher; a message with a higher one is dropped.
+/// The highest valid instance number (and, below, ballot round). A message with a higher one is dropped.
 const NUMBER_MAX: u64 = 1 << 62;
 const ROUND_MAX: u64 = 1 << 48;
-/// How many of its own instances a replica may have in use beyond those that it has applied durably.
+/// The maximum number of its own instances that a replica may use beyond those it has durably applied.
 const BACKLOG_MAX: u64 = 1 << 16;
 
 impl Protocol for EPaxos {
@@ -108,29 +112,29 @@ impl Protocol for EPaxos {
         has_leader: false,
         one_ballot: false,
         delay: Delay::Fast,
-        delays: "2, or 4 in a conflict: at any replica, and a third disk write before the fast answer",
+        delays: "2, or 4 in a conflict: at any replica, plus a third disk write before a fast-path reply",
         quorums: "fast: N−e voters (2 of 3, 3 of 5, 5 of 7); slow and recovery: a majority",
-        reads: "a majority's answers: a round trip, then what interferes is executed; one key at a time",
-        choose: "clients in several regions write mostly different keys, and no replica may be the bottleneck or its loss a pause",
-        avoid: "most commands interfere (one counter, one global revision), or every fsync counts",
+        reads: "quorum read: one round trip to a majority, then conflicting commands are applied; one key at a time",
+        choose: "clients in several regions write mostly different keys, and no replica may be a bottleneck or cause a pause by failing",
+        avoid: "most commands conflict (one counter, one global revision), or fsyncs are expensive",
         transitions: &[
             "fast path",
             "slow path",
-            "recovery of another's instance",
+            "recovery of a peer's instance",
             "recovery of an own instance",
-            "recovery overtaken",
+            "recovery preempted",
             "command validated",
             "recovery in doubt",
             "recovery finished with the command",
             "recovery finished with a no-op",
-            "learned by asking",
+            "learned by catch-up",
             "own command lost",
             "barrier read",
         ],
     };
 
     fn quorums(voters: ReplicaSet) -> QuorumSystem {
-        let Limits { slow, fast, .. } = Limits::of(voters.len());
+        let QuorumSizes { slow, fast, .. } = QuorumSizes::for_voters(voters.len());
         QuorumSystem { voters, rule: QuorumRule::Counts { prepare: slow, accept: slow, fast } }
     }
 
@@ -143,12 +147,12 @@ impl Protocol for EPaxos {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
             Input::Expired(Timer::Tick) => self.tick(cx),
-            Input::Expired(Timer::Patience) => self.lose_patience(cx),
-            Input::Wanted(instance) => self.want(instance, cx),
+            Input::Expired(Timer::FastQuorum) => self.handle_fast_quorum_timeout(cx),
+            Input::Wanted(instance) => self.handle_wanted(instance, cx),
             Input::Read { id, footprint } => self.read(id, footprint, cx),
-            Input::Installed(mark) => self.install(&mark.frontier, cx),
+            Input::Installed(mark) => self.handle_snapshot_installed(&mark.frontier, cx),
             Input::Floor(frontier) => self.raise_floor(&frontier, cx),
-            Input::Peer(peer, health) => self.hint(peer, health),
+            Input::Peer(peer, health) => self.set_peer_health(peer, health),
             Input::Leave => self.leaving = true,
         }
     }
@@ -159,104 +163,105 @@ impl Protocol for EPaxos {
 
     fn inspect(&self) -> Inspection {
         let votes = || self.lanes.iter().flat_map(|lane| lane.votes.values());
-        let rounds = votes().map(|vote| vote.joined.round);
+        let rounds = votes().map(|vote| vote.promised.round);
         let bytes = votes().filter_map(|vote| vote.command.as_ref()).map(Value::size_bytes).sum::<usize>();
         Inspection {
             role: if self.lane.is_some() { "replica" } else { "observer" },
             ballot: rounds.max().unwrap_or(0),
             leader: None,
-            undecided: (self.leads.len() + self.watches.len()) as u64,
+            undecided: (self.driven.len() + self.watches.len()) as u64,
             retained: votes().count() as u64,
             retained_bytes: bytes as u64,
             details: vec![
                 ("next", self.next.to_string()),
-                ("committed below", format!("{:?}", self.committed())),
-                ("executed durably below", format!("{:?}", self.floor)),
-                ("pledged to list below", format!("{:?}", self.pledge.bounds)),
-                ("may forget below", format!("{:?}", self.bar())),
+                ("committed below", format!("{:?}", self.committed_below())),
+                ("durably applied below", format!("{:?}", self.floor)),
+                ("pledged below", format!("{:?}", self.pledge.bounds)),
+                ("compactable below", format!("{:?}", self.compaction_bound())),
                 ("keys indexed", self.conflicts.len().to_string()),
-                ("instances driven", self.leads.len().to_string()),
-                ("seals seen", self.seals.len().to_string()),
+                ("instances driven", self.driven.len().to_string()),
+                ("pending reconfigurations", self.reconfigs.len().to_string()),
             ],
         }
     }
 }
 
 impl EPaxos {
-    /// Dispatches a message. Malformed messages are dropped. If the message asks about an instance that is dropped here, the answer says
-    /// so.
+    /// Dispatches a message, dropping malformed ones. A request about a compacted instance gets a `Compacted` response.
     fn receive(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
-        if self.lane.is_none() || !self.voters.contains(&from) || !self.makes_sense(&message) {
+        if self.lane.is_none() || !self.voters.contains(&from) || !self.is_well_formed(&message) {
             return;
         }
-        self.heard(from);
-        if let Some(instance) = self.forgotten_in(&message) {
-            return self.say_forgotten(from, instance, cx);
+        self.record_contact(from);
+        if let Some(instance) = self.compacted_instance_in(&message) {
+            return self.send_compacted(from, instance, cx);
         }
         match message {
-            Message::PreAccept { instance, value, deps } => self.pre_accept(from, instance, value, deps, cx),
-            Message::PreAccepted { instance, deps } => self.count_pre_acceptance(from, instance, deps, cx),
-            Message::Accept { instance, ballot, chosen, deps } => self.accept(from, instance, ballot, chosen, deps, cx),
-            Message::Accepted { instance, ballot } => self.count_acceptance(from, instance, ballot, cx),
-            Message::Durable { instance } => self.announce_fast_commit(from, instance, cx),
-            Message::Commit { instance, chosen, deps } => self.learn(from, instance, chosen, deps, cx),
-            Message::Recover { instance, ballot } => self.join(from, instance, ballot, cx),
-            Message::Recovered { instance, ballot, report } => self.count_report(from, instance, ballot, report, cx),
-            Message::Validate { instance, ballot, value, initial } => self.validate(from, instance, ballot, value, initial, cx),
-            Message::Validated { instance, ballot, verdict } => self.count_verdict(from, instance, ballot, verdict, cx),
-            Message::Refused { instance, ballot } => self.yield_to(instance, ballot, cx),
-            Message::Ask { stretches } => self.tell(from, &stretches, cx),
-            Message::Answer { decided, rest } => self.learn_all(from, decided, rest, cx),
-            Message::Forgotten { instance, gone } => self.note_forgotten(from, instance, gone, cx),
-            Message::Summary { committed, gone, floor } => self.compare(from, [committed, gone, floor], cx),
-            Message::Pledged { pledge } => self.note_pledge(from, pledge),
-            Message::Query { read, footprint } => self.bound(from, read, &footprint, cx),
-            Message::Bounds { read, deps } => self.count_bounds(from, read, &deps, cx),
+            Message::PreAccept { instance, value, deps } => self.handle_pre_accept(from, instance, value, deps, cx),
+            Message::PreAcceptOk { instance, deps } => self.handle_pre_accept_ok(from, instance, deps, cx),
+            Message::Accept { instance, ballot, payload, deps } => self.handle_accept(from, instance, ballot, payload, deps, cx),
+            Message::AcceptOk { instance, ballot } => self.handle_accept_ok(from, instance, ballot, cx),
+            Message::FastCommitDurable { instance } => self.handle_fast_commit_durable(from, instance, cx),
+            Message::Commit { instance, payload, deps } => self.handle_commit(from, instance, payload, deps, cx),
+            Message::Recover { instance, ballot } => self.handle_recover(from, instance, ballot, cx),
+            Message::RecoverOk { instance, ballot, report } => self.handle_recover_ok(from, instance, ballot, report, cx),
+            Message::Validate { instance, ballot, value, initial_deps } => {
+                self.handle_validate(from, instance, ballot, value, initial_deps, cx)
+            }
+            Message::ValidateOk { instance, ballot, verdict } => self.handle_validate_ok(from, instance, ballot, verdict, cx),
+            Message::Nack { instance, ballot } => self.handle_nack(instance, ballot, cx),
+            Message::CatchUpRequest { ranges } => self.handle_catch_up_request(from, &ranges, cx),
+            Message::CatchUpResponse { decisions, rest } => self.handle_catch_up_response(from, decisions, rest, cx),
+            Message::Compacted { instance, discarded } => self.handle_compacted(from, instance, discarded, cx),
+            Message::Heartbeat { committed, discarded, floor } => self.handle_heartbeat(from, [committed, discarded, floor], cx),
+            Message::Pledge { pledge } => self.handle_pledge(from, pledge),
+            Message::ReadRequest { read, footprint } => self.handle_read_request(from, read, &footprint, cx),
+            Message::ReadResponse { read, deps } => self.handle_read_response(from, read, &deps, cx),
         }
     }
 
     /// Whether every lane in the message exists, every dependency list has the right length, every ballot belongs to its sender, and every
     /// number is within bounds.
-    fn makes_sense(&self, message: &Message) -> bool {
+    fn is_well_formed(&self, message: &Message) -> bool {
         let lanes = self.lanes.len();
         let lane = |instance: &Instance| usize::from(instance.lane.0) < lanes && instance.number < NUMBER_MAX;
         let list = |list: &[u64]| list.len() == lanes && list.iter().all(|&below| below <= NUMBER_MAX);
         let deps = |deps: &Deps| list(&deps.0);
         let ballot = |ballot: &Ballot| ballot.round <= ROUND_MAX;
-        let stretch = |stretch: &Stretch| lane(&stretch.first) && stretch.count <= NUMBER_MAX;
+        let range = |range: &InstanceRange| lane(&range.first) && range.count <= NUMBER_MAX;
         match message {
-            Message::PreAccept { instance, value, deps: noted } => {
-                lane(instance) && deps(noted) && !value.is_noop() && noted.below(instance.lane) <= instance.number
+            Message::PreAccept { instance, value, deps: proposed } => {
+                lane(instance) && deps(proposed) && !value.is_noop() && proposed.below(instance.lane) <= instance.number
             }
-            Message::PreAccepted { instance, deps: noted } => lane(instance) && noted.as_ref().is_none_or(deps),
+            Message::PreAcceptOk { instance, deps: proposed } => lane(instance) && proposed.as_ref().is_none_or(deps),
             Message::Accept { instance, ballot: at, deps: chosen, .. } => lane(instance) && ballot(at) && deps(chosen),
             Message::Commit { instance, deps: chosen, .. } => lane(instance) && deps(chosen),
-            Message::Accepted { instance, ballot: at } | Message::Refused { instance, ballot: at } => lane(instance) && ballot(at),
-            Message::Durable { instance } | Message::Forgotten { instance, .. } => lane(instance),
+            Message::AcceptOk { instance, ballot: at } | Message::Nack { instance, ballot: at } => lane(instance) && ballot(at),
+            Message::FastCommitDurable { instance } | Message::Compacted { instance, .. } => lane(instance),
             Message::Recover { instance, ballot: at } => lane(instance) && at.round > 0 && ballot(at),
-            Message::Recovered { instance, report, .. } => {
+            Message::RecoverOk { instance, report, .. } => {
                 let report = match report {
-                    Report::Nothing => true,
-                    Report::PreAccepted { value, initial, .. } => deps(initial) && !value.is_noop(),
-                    Report::Accepted { chosen, deps: voted, .. } => deps(voted) && *chosen != Chosen::Known,
+                    RecoveryReport::Unknown => true,
+                    RecoveryReport::PreAccepted { value, initial_deps, .. } => deps(initial_deps) && !value.is_noop(),
+                    RecoveryReport::Accepted { payload, deps: voted, .. } => deps(voted) && *payload != Payload::Known,
                 };
                 lane(instance) && report
             }
-            Message::Validate { instance, ballot: at, value, initial } => {
-                lane(instance) && at.round > 0 && ballot(at) && deps(initial) && !value.is_noop()
+            Message::Validate { instance, ballot: at, value, initial_deps } => {
+                lane(instance) && at.round > 0 && ballot(at) && deps(initial_deps) && !value.is_noop()
             }
-            Message::Validated { instance, verdict, .. } => {
-                let doubt = |other: &Instance| lane(other) && other.lane != instance.lane;
-                lane(instance) && !matches!(verdict, Verdict::Possible { doubts } if !doubts.iter().all(doubt))
+            Message::ValidateOk { instance, verdict, .. } => {
+                let is_valid_suspect = |other: &Instance| lane(other) && other.lane != instance.lane;
+                lane(instance) && !matches!(verdict, Verdict::Possible { suspects } if !suspects.iter().all(is_valid_suspect))
             }
-            Message::Pledged { pledge } => list(&pledge.bounds) && list(&pledge.noted),
-            Message::Ask { stretches } => stretches.iter().all(stretch),
-            Message::Answer { decided, rest } => {
-                decided.iter().all(|decided| lane(&decided.instance) && deps(&decided.deps)) && rest.as_ref().is_none_or(stretch)
+            Message::Pledge { pledge } => list(&pledge.bounds) && list(&pledge.pre_accepted_below),
+            Message::CatchUpRequest { ranges } => ranges.iter().all(range),
+            Message::CatchUpResponse { decisions, rest } => {
+                decisions.iter().all(|decided| lane(&decided.instance) && deps(&decided.deps)) && rest.as_ref().is_none_or(range)
             }
-            Message::Summary { committed, gone, floor } => [committed, gone, floor].into_iter().all(|bounds| list(bounds)),
-            Message::Query { .. } => true,
-            Message::Bounds { deps: bounds, .. } => deps(bounds),
+            Message::Heartbeat { committed, discarded, floor } => [committed, discarded, floor].into_iter().all(|bounds| list(bounds)),
+            Message::ReadRequest { .. } => true,
+            Message::ReadResponse { deps: bounds, .. } => deps(bounds),
         }
     }
 
@@ -272,8 +277,8 @@ impl EPaxos {
         self.lane(instance.lane).votes.get(&instance.number)
     }
 
-    /// The vote in an instance, created if there is none. If the instance is this replica's own and somebody else named it, its number is
-    /// not used again.
+    /// Returns the vote in an instance, creating it if necessary. If a peer named an instance in this replica's own lane, that number is
+    /// never reused.
     fn vote_mut(&mut self, instance: Instance) -> &mut Vote {
         if self.lane == Some(instance.lane) {
             self.next = self.next.max(instance.number + 1);
@@ -283,74 +288,76 @@ impl EPaxos {
         lane.votes.entry(instance.number).or_default()
     }
 
-    /// The owner of the instance's lane, which alone proposes there.
+    /// The owner of the instance's lane, which is the only replica that proposes in it.
     fn coordinator(&self, instance: Instance) -> ReplicaId {
         self.voters[usize::from(instance.lane.0)]
     }
 
     /// The replica that may use `ballot`.
-    fn owner(&self, instance: Instance, ballot: Ballot) -> ReplicaId {
+    fn ballot_owner(&self, instance: Instance, ballot: Ballot) -> ReplicaId {
         if ballot == ZERO { self.coordinator(instance) } else { ballot.owner }
     }
 
     /// Whether the instance is decided, as far as this replica knows.
     fn is_decided(&self, instance: Instance) -> bool {
-        instance.number < self.lane(instance.lane).committed || self.gone.contains(instance) || self.holds_decision(instance)
+        instance.number < self.lane(instance.lane).committed || self.discarded.contains(instance) || self.has_decision(instance)
     }
 
-    /// Whether this replica knows what the instance decided.
-    fn holds_decision(&self, instance: Instance) -> bool {
-        self.vote(instance).is_some_and(|vote| vote.progress == Progress::Committed)
+    /// Whether this replica has the instance's decided value.
+    fn has_decision(&self, instance: Instance) -> bool {
+        self.vote(instance).is_some_and(|vote| vote.status == InstanceStatus::Committed)
     }
 
     /// Whether this replica may have dropped its vote in the instance.
-    fn is_forgotten(&self, instance: Instance) -> bool {
-        instance.number < self.forgotten[usize::from(instance.lane.0)] && self.gone.contains(instance)
+    fn is_compacted(&self, instance: Instance) -> bool {
+        instance.number < self.compacted_below[usize::from(instance.lane.0)] && self.discarded.contains(instance)
     }
 
-    /// The instance that the message asks about, if this replica has dropped it. A note of a decided instance needs no answer.
-    fn forgotten_in(&self, message: &Message) -> Option<Instance> {
-        let (instance, note) = match message {
+    /// The instance that the message refers to, if this replica has compacted it. A pre-accept of a decided instance needs no regular
+    /// response.
+    fn compacted_instance_in(&self, message: &Message) -> Option<Instance> {
+        let (instance, is_pre_accept) = match message {
             Message::PreAccept { instance, .. } => (*instance, true),
             Message::Accept { instance, .. } | Message::Recover { instance, .. } | Message::Validate { instance, .. } => (*instance, false),
             _ => return None,
         };
-        let gone = self.is_forgotten(instance) || (note && self.vote(instance).is_none() && self.gone.contains(instance));
-        gone.then_some(instance)
+        let discarded =
+            self.is_compacted(instance) || (is_pre_accept && self.vote(instance).is_none() && self.discarded.contains(instance));
+        discarded.then_some(instance)
     }
 
-    /// Remembers a reconfiguration entry, unless it is known to be decided: either as a no-op, or it ends the epoch and nothing more can be
-    /// proposed beside it.
-    fn note_seal(&mut self, instance: Instance, value: &Value) {
-        if value.is_seal() && !self.is_decided(instance) {
-            self.seals.insert(instance);
+    /// Tracks a reconfiguration entry unless it is known to be decided. A decided entry either became a no-op or ends the epoch, after
+    /// which nothing more can be proposed.
+    fn track_reconfig(&mut self, instance: Instance, value: &Value) {
+        if value.is_reconfig() && !self.is_decided(instance) {
+            self.reconfigs.insert(instance);
         }
     }
 
-    /// By lane, the number below which everything is decided here.
-    fn committed(&self) -> Vec<u64> {
+    /// Per lane, the bound below which every instance is decided locally.
+    fn committed_below(&self) -> Vec<u64> {
         self.lanes.iter().map(|lane| lane.committed).collect()
     }
 
-    /// By lane, one more than the last number that this replica knows of.
-    fn known(&self) -> Vec<u64> {
+    /// Per lane, one past the highest instance number known to this replica.
+    fn known_below(&self) -> Vec<u64> {
         self.lanes.iter().map(|lane| lane.known).collect()
     }
 
-    /// By lane, the number below which everything is dropped here.
-    fn gone_below(&self) -> Vec<u64> {
-        (0..self.lanes.len()).map(|lane| self.gone.below(LaneId(lane as u8))).collect()
+    /// Per lane, the bound below which every instance is discarded locally.
+    fn discarded_below(&self) -> Vec<u64> {
+        (0..self.lanes.len()).map(|lane| self.discarded.below(LaneId(lane as u8))).collect()
     }
 
-    fn hint(&mut self, peer: ReplicaId, health: Health) {
+    fn set_peer_health(&mut self, peer: ReplicaId, health: Health) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.down = health == Health::Down;
         }
     }
 
-    fn heard(&mut self, from: ReplicaId) {
+    fn record_contact(&mut self, from: ReplicaId) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.silent = 0;
+            peer.silent_ticks = 0;
             peer.down = false;
         }
     }

@@ -1,67 +1,67 @@
-//! Restart: recovery from records, and what a checkpoint keeps.
+//! Restart: replaying records, and producing the records of a checkpoint.
 
-use super::conflicts::Conflicts;
-use super::forget::end;
-use super::messages::{Chosen, Deps, Pledge, Progress, Record, Vote};
-use super::state::{EPaxos, Lane, Limits, Peer, Pledges, chosen_value};
+use super::compaction::lane_end;
+use super::conflict_index::ConflictIndex;
+use super::messages::{Deps, InstanceStatus, Payload, Pledge, Record, Vote};
+use super::state::{EPaxos, Lane, Peer, QuorumSizes, VoterPledges, voted_value};
 use concur_core::{Boot, Context, Corrupt, Frontier, Instance, LaneId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Builds a voter from its records. It resumes nothing at the zero ballot: it watches every undecided instance, its own included.
+/// Rebuilds a voter from its records. It resumes nothing at ballot zero, and instead watches every undecided instance, including its own.
 pub(super) fn restart(boot: Boot<EPaxos>, cx: &mut Context<EPaxos>) -> Result<EPaxos, Corrupt> {
-    let mut this = empty(cx);
+    let mut this = initial_state(cx);
     for record in boot.records {
         this.replay(record)?;
     }
-    if boot.mark.frontier.epoch == this.gone.epoch {
-        this.cover(&boot.mark.frontier);
+    if boot.mark.frontier.epoch == this.discarded.epoch {
+        this.mark_applied(&boot.mark.frontier);
     }
-    // What others may lack is not known yet, so nothing is dropped until the replica passes a truncation point.
-    this.floor = this.gone_below();
-    this.index_again();
+    // The peers' progress is not known yet, so nothing is dropped until the floor is raised.
+    this.floor = this.discarded_below();
+    this.rebuild_conflict_index();
     for (index, lane) in this.lanes.iter_mut().enumerate() {
-        lane.known = lane.known.max(this.gone.lanes.get(index).map_or(0, end));
+        lane.known = lane.known.max(this.discarded.lanes.get(index).map_or(0, lane_end));
     }
-    // Everything noted in earlier runs lies below what this replica knows of.
-    this.pledge.noted = this.known();
+    // Every instance pre-accepted before the restart is below the known bounds.
+    this.pledge.pre_accepted_below = this.known_below();
     if let Some(lane) = this.lane {
-        this.next = this.next.max(this.lane(lane).known).max(boot.mark.frontier.lanes.get(usize::from(lane.0)).map_or(0, end));
+        this.next = this.next.max(this.lane(lane).known).max(boot.mark.frontier.lanes.get(usize::from(lane.0)).map_or(0, lane_end));
     }
-    this.decide_again(&boot.mark.frontier, cx);
+    this.redeliver_decisions(&boot.mark.frontier, cx);
     for index in 0..this.lanes.len() {
-        this.advance(LaneId(index as u8));
+        this.advance_committed(LaneId(index as u8));
     }
     this.watch_holes(cx);
-    this.wake(cx);
+    this.start_ticking(cx);
     Ok(this)
 }
 
-fn empty(cx: &Context<EPaxos>) -> EPaxos {
+fn initial_state(cx: &Context<EPaxos>) -> EPaxos {
     let voters: Vec<ReplicaId> = cx.config.voters().iter().collect();
     let lanes = voters.len();
-    let peer = || Peer { committed: vec![0; lanes], gone: vec![0; lanes], floor: vec![0; lanes], silent: 0, down: false };
+    let peer = || Peer { committed: vec![0; lanes], discarded: vec![0; lanes], floor: vec![0; lanes], silent_ticks: 0, down: false };
     EPaxos {
         me: cx.config.me,
         lane: cx.config.index().map(|index| LaneId(index as u8)),
-        limits: Limits::of(lanes),
+        quorum_sizes: QuorumSizes::for_voters(lanes),
         next: 0,
         lanes: vec![Lane::default(); lanes],
-        conflicts: Conflicts::new(lanes),
+        conflicts: ConflictIndex::new(lanes),
         floor: vec![0; lanes],
-        gone: Frontier::start(cx.config.epoch),
-        forgotten: vec![0; lanes],
-        pledge: Pledge { bounds: vec![0; lanes], noted: vec![0; lanes] },
-        pledges: vec![Pledges { kept: vec![0; lanes], said: None }; lanes],
+        discarded: Frontier::start(cx.config.epoch),
+        compacted_below: vec![0; lanes],
+        pledge: Pledge { bounds: vec![0; lanes], pre_accepted_below: vec![0; lanes] },
+        pledges: vec![VoterPledges { confirmed: vec![0; lanes], pending: None }; lanes],
         retained: VecDeque::new(),
         retained_bytes: 0,
-        leads: BTreeMap::new(),
+        driven: BTreeMap::new(),
         watches: BTreeMap::new(),
         proposed: BTreeMap::new(),
-        waiting: Default::default(),
-        seals: BTreeSet::new(),
+        awaiting_fast_quorum: Default::default(),
+        reconfigs: BTreeSet::new(),
         reads: BTreeMap::new(),
         peers: cx.config.others().iter().map(|id| (id, peer())).collect(),
-        fetch: None,
+        pending_fetch: None,
         ticking: false,
         leaving: false,
         voters,
@@ -69,91 +69,94 @@ fn empty(cx: &Context<EPaxos>) -> EPaxos {
 }
 
 impl EPaxos {
-    /// The records that still matter.
+    /// The records of a checkpoint.
     pub(super) fn records(&self) -> Vec<Record> {
-        let mut out = vec![Record::Base { gone: self.gone.clone(), forgotten: self.forgotten.clone(), next: self.next }];
+        let mut out =
+            vec![Record::Base { discarded: self.discarded.clone(), compacted_below: self.compacted_below.clone(), next: self.next }];
         out.push(Record::Pledged { bounds: self.pledge.bounds.clone() });
         for (index, lane) in self.lanes.iter().enumerate() {
             let lane_id = LaneId(index as u8);
-            let whole = |(&number, vote): (&u64, &Vote)| Record::Whole { instance: Instance { lane: lane_id, number }, vote: vote.clone() };
-            out.extend(lane.votes.iter().map(whole));
+            let to_record =
+                |(&number, vote): (&u64, &Vote)| Record::Instance { instance: Instance { lane: lane_id, number }, vote: vote.clone() };
+            out.extend(lane.votes.iter().map(to_record));
         }
         out
     }
 
     fn replay(&mut self, record: Record) -> Result<(), Corrupt> {
         match record {
-            Record::Base { gone, forgotten, next } => {
+            Record::Base { discarded, compacted_below, next } => {
                 let lanes = self.lanes.len();
-                if gone.lanes.len() > lanes || gone.epoch != self.gone.epoch || forgotten.len() != lanes {
-                    return Err(Corrupt::new("the checkpoint is of another epoch, or has more lanes than there are voters"));
+                if discarded.lanes.len() > lanes || discarded.epoch != self.discarded.epoch || compacted_below.len() != lanes {
+                    return Err(Corrupt::new("the checkpoint belongs to another epoch, or has more lanes than there are voters"));
                 }
-                self.gone.join(&gone);
-                self.forgotten = forgotten;
+                self.discarded.join(&discarded);
+                self.compacted_below = compacted_below;
                 self.next = self.next.max(next);
             }
-            Record::Whole { instance, vote } => {
-                let lists = [&vote.initial, &vote.deps].into_iter().all(|deps| deps.0.is_empty() || deps.0.len() == self.lanes.len());
-                if !lists || (vote.progress >= Progress::Accepted && !vote.noop && vote.command.is_none()) {
-                    return Err(Corrupt::new(format!("the vote in {instance} contradicts itself")));
+            Record::Instance { instance, vote } => {
+                let valid_deps =
+                    [&vote.initial_deps, &vote.deps].into_iter().all(|deps| deps.0.is_empty() || deps.0.len() == self.lanes.len());
+                if !valid_deps || (vote.status >= InstanceStatus::Accepted && !vote.noop && vote.command.is_none()) {
+                    return Err(Corrupt::new(format!("the vote in {instance} is inconsistent")));
                 }
-                *self.vote_of_record(instance)? = vote;
+                *self.vote_for_replay(instance)? = vote;
             }
-            Record::PreAccepted { instance, value, initial, deps } => {
-                let deps = deps.unwrap_or_else(|| initial.clone());
-                self.check_list(instance, &deps)?;
-                let vote = self.vote_of_record(instance)?;
-                if vote.progress != Progress::Initial {
+            Record::PreAccepted { instance, value, initial_deps, deps } => {
+                let deps = deps.unwrap_or_else(|| initial_deps.clone());
+                self.check_deps(instance, &deps)?;
+                let vote = self.vote_for_replay(instance)?;
+                if vote.status != InstanceStatus::Initial {
                     return Err(Corrupt::new(format!("{instance} was pre-accepted twice, or after a vote")));
                 }
-                *vote = Vote { progress: Progress::PreAccepted, command: Some(value), initial, deps, ..Vote::default() };
+                *vote = Vote { status: InstanceStatus::PreAccepted, command: Some(value), initial_deps, deps, ..Vote::default() };
             }
             Record::Pledged { bounds } => {
                 if bounds.len() != self.lanes.len() {
-                    return Err(Corrupt::new("the pledge has another number of lanes"));
+                    return Err(Corrupt::new("the pledge has the wrong number of lanes"));
                 }
                 self.pledge.bounds = bounds;
             }
-            Record::Validated { instance, chosen, initial } => {
-                self.check_list(instance, &initial)?;
-                let vote = self.vote_of_record(instance)?;
-                if let Chosen::Command(value) = chosen {
+            Record::Validated { instance, payload, initial_deps } => {
+                self.check_deps(instance, &initial_deps)?;
+                let vote = self.vote_for_replay(instance)?;
+                if let Payload::Command(value) = payload {
                     vote.command = Some(value);
                 }
                 if vote.command.is_none() {
                     return Err(Corrupt::new(format!("the command of {instance} is missing")));
                 }
-                vote.initial = initial;
+                vote.initial_deps = initial_deps;
             }
-            Record::Joined { instance, ballot } => {
-                let vote = self.vote_of_record(instance)?;
-                if ballot <= vote.joined {
-                    return Err(Corrupt::new(format!("{instance} joined {ballot:?} after {:?}", vote.joined)));
+            Record::Promised { instance, ballot } => {
+                let vote = self.vote_for_replay(instance)?;
+                if ballot <= vote.promised {
+                    return Err(Corrupt::new(format!("{instance} promised {ballot:?} after {:?}", vote.promised)));
                 }
-                vote.joined = ballot;
+                vote.promised = ballot;
             }
-            Record::Accepted { instance, ballot, chosen, deps } => {
-                let vote = self.replay_choice(instance, chosen, deps)?;
-                if ballot < vote.joined || vote.progress == Progress::Committed {
-                    return Err(Corrupt::new(format!("{instance} was voted for at {ballot:?} after {:?}", vote.joined)));
+            Record::Accepted { instance, ballot, payload, deps } => {
+                let vote = self.replay_value(instance, payload, deps)?;
+                if ballot < vote.promised || vote.status == InstanceStatus::Committed {
+                    return Err(Corrupt::new(format!("{instance} accepted a value at {ballot:?} after promising {:?}", vote.promised)));
                 }
-                (vote.joined, vote.voted, vote.progress) = (ballot, ballot, Progress::Accepted);
+                (vote.promised, vote.accepted_ballot, vote.status) = (ballot, ballot, InstanceStatus::Accepted);
             }
-            Record::Committed { instance, chosen, deps } => {
-                self.replay_choice(instance, chosen, deps)?.progress = Progress::Committed;
+            Record::Committed { instance, payload, deps } => {
+                self.replay_value(instance, payload, deps)?.status = InstanceStatus::Committed;
             }
         }
         Ok(())
     }
 
-    fn replay_choice(&mut self, instance: Instance, chosen: Chosen, deps: Deps) -> Result<&mut Vote, Corrupt> {
-        self.check_list(instance, &deps)?;
-        let vote = self.vote_of_record(instance)?;
-        let noop = chosen == Chosen::Noop;
-        if vote.progress == Progress::Committed && (vote.noop != noop || vote.deps != deps) {
-            return Err(Corrupt::new(format!("{instance} is decided twice, differently")));
+    fn replay_value(&mut self, instance: Instance, chosen: Payload, deps: Deps) -> Result<&mut Vote, Corrupt> {
+        self.check_deps(instance, &deps)?;
+        let vote = self.vote_for_replay(instance)?;
+        let noop = chosen == Payload::Noop;
+        if vote.status == InstanceStatus::Committed && (vote.noop != noop || vote.deps != deps) {
+            return Err(Corrupt::new(format!("{instance} is decided twice with different values")));
         }
-        if let Chosen::Command(value) = chosen {
+        if let Payload::Command(value) = chosen {
             vote.command = Some(value);
         }
         if !noop && vote.command.is_none() {
@@ -163,7 +166,7 @@ impl EPaxos {
         Ok(vote)
     }
 
-    fn check_list(&self, instance: Instance, deps: &Deps) -> Result<(), Corrupt> {
+    fn check_deps(&self, instance: Instance, deps: &Deps) -> Result<(), Corrupt> {
         if deps.0.len() == self.lanes.len() {
             Ok(())
         } else {
@@ -171,49 +174,48 @@ impl EPaxos {
         }
     }
 
-    fn vote_of_record(&mut self, instance: Instance) -> Result<&mut Vote, Corrupt> {
+    fn vote_for_replay(&mut self, instance: Instance) -> Result<&mut Vote, Corrupt> {
         if usize::from(instance.lane.0) >= self.lanes.len() {
             return Err(Corrupt::new(format!("{instance} is in no voter's lane")));
         }
         Ok(self.vote_mut(instance))
     }
 
-    /// Rebuilds the conflict index from the commands held. What is no longer held lies below the bound of eviction, and so does what was
-    /// pledged.
-    fn index_again(&mut self) {
+    /// Rebuilds the conflict index from the stored commands. Discarded and pledged instances are below the eviction bound.
+    fn rebuild_conflict_index(&mut self) {
         let mut evicted = self.floor.clone();
         evicted.iter_mut().zip(&self.pledge.bounds).for_each(|(bound, pledged)| *bound = (*bound).max(*pledged));
-        for (bound, lane) in evicted.iter_mut().zip(&self.gone.lanes) {
-            *bound = (*bound).max(end(lane));
+        for (bound, lane) in evicted.iter_mut().zip(&self.discarded.lanes) {
+            *bound = (*bound).max(lane_end(lane));
         }
         self.conflicts.evict(&evicted);
         for (index, lane) in self.lanes.iter().enumerate() {
             for (&number, vote) in &lane.votes {
                 let instance = Instance { lane: LaneId(index as u8), number };
                 let Some(command) = &vote.command else { continue };
-                // Commands decided as no-ops enter it too: a recovery of a conflicting command relies on its coordinator having listed
-                // them.
+                // Commands decided as no-ops are indexed too: the recovery of a conflicting command relies on its coordinator having
+                // included them in its dependencies.
                 self.conflicts.add(instance, command.footprint());
-                let nothing = vote.noop && vote.progress == Progress::Committed;
-                if command.is_seal() && !nothing && !self.gone.contains(instance) {
-                    self.seals.insert(instance);
+                let noop = vote.noop && vote.status == InstanceStatus::Committed;
+                if command.is_reconfig() && !noop && !self.discarded.contains(instance) {
+                    self.reconfigs.insert(instance);
                 }
             }
         }
     }
 
-    /// Hands to execution the decisions in the records that are not applied yet, and keeps the others for lagging replicas.
-    fn decide_again(&mut self, executed: &Frontier, cx: &mut Context<Self>) {
+    /// Delivers the recorded but unapplied decisions to execution, and retains the applied ones for lagging replicas.
+    fn redeliver_decisions(&mut self, applied: &Frontier, cx: &mut Context<Self>) {
         for index in 0..self.lanes.len() {
             let lane = LaneId(index as u8);
             for (&number, vote) in &self.lanes[index].votes {
                 let instance = Instance { lane, number };
-                let done = executed.epoch == self.gone.epoch && executed.contains(instance);
-                if vote.progress == Progress::Committed && !done {
-                    cx.decide(instance, chosen_value(vote), vote.deps.clone());
+                let is_applied = applied.epoch == self.discarded.epoch && applied.contains(instance);
+                if vote.status == InstanceStatus::Committed && !is_applied {
+                    cx.decide(instance, voted_value(vote), vote.deps.clone());
                 }
             }
-            self.retain(lane, 0, self.floor[index], cx);
+            self.retain_for_peers(lane, 0, self.floor[index], cx);
         }
     }
 }

@@ -1,17 +1,17 @@
 //! The state of one EPaxos replica.
 
-use super::conflicts::Conflicts;
-use super::messages::{Deps, Pledge, Report, Vote};
+use super::conflict_index::ConflictIndex;
+use super::messages::{Deps, Pledge, RecoveryReport, Vote};
 use concur_core::{Ballot, BatchId, Footprint, Frontier, Instance, LaneId, ReadId, ReplicaId, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// One voter of EPaxos in one epoch.
+/// An EPaxos voter in one epoch.
 ///
-/// Assertions in this folder check that:
+/// Assertions in this module check that:
 ///
-/// - an instance holds one command, that of its coordinator, and never depends on itself;
-/// - a replica drives an instance only at the ballot that it joined last, and votes at that ballot before it asks others to;
-/// - a decided instance is never recovered, and never decided twice with another value or other dependencies.
+/// - an instance holds a single command, its coordinator's, and never depends on itself;
+/// - a replica drives an instance only at its last promised ballot, and accepts a value itself before it sends `Accept`;
+/// - a decided instance is never recovered, and never decided again with a different value or different dependencies.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct EPaxos {
     pub(super) me: ReplicaId,
@@ -19,176 +19,174 @@ pub struct EPaxos {
     pub(super) lane: Option<LaneId>,
     /// The voters, by lane.
     pub(super) voters: Vec<ReplicaId>,
-    pub(super) limits: Limits,
+    pub(super) quorum_sizes: QuorumSizes,
     /// The next free number in this replica's lane.
     pub(super) next: u64,
     pub(super) lanes: Vec<Lane>,
-    pub(super) conflicts: Conflicts,
-    /// By lane, the truncation point: below it everything is applied durably here and wherever that is required.
+    pub(super) conflicts: ConflictIndex,
+    /// Per lane, the compaction floor: everything below it is durably applied here and on every other required replica.
     pub(super) floor: Vec<u64>,
-    /// The instances that are decided and applied, but whose decisions this replica does not hold: it dropped them, installed a snapshot
-    /// over them, or lost their records in a crash.
-    pub(super) gone: Frontier,
-    /// By lane, the number below which the votes in `gone` may be lost too. Above it every vote in `gone` is intact and counts in
+    /// The decided and applied instances whose decisions this replica does not hold: it compacted them, installed a snapshot over them, or
+    /// lost their records in a crash.
+    pub(super) discarded: Frontier,
+    /// Per lane, the bound below which the votes in `discarded` may have been dropped too. Above it they are intact and count in
     /// recoveries.
-    pub(super) forgotten: Vec<u64>,
-    /// This replica's own pledge, as its records hold it.
+    pub(super) compacted_below: Vec<u64>,
+    /// This replica's own pledge, as persisted.
     pub(super) pledge: Pledge,
     /// The pledges of the voters, by lane.
-    pub(super) pledges: Vec<Pledges>,
+    pub(super) pledges: Vec<VoterPledges>,
     /// The decided instances below `floor` that are kept for lagging replicas, oldest first, and their size in bytes.
     pub(super) retained: VecDeque<Instance>,
     pub(super) retained_bytes: usize,
     /// The instances that this replica drives to a decision.
-    pub(super) leads: BTreeMap<Instance, Lead>,
-    /// The undecided instances that another replica drives, or none.
+    pub(super) driven: BTreeMap<Instance, DrivenInstance>,
+    /// The undecided instances that this replica does not drive.
     pub(super) watches: BTreeMap<Instance, Watch>,
-    /// The undecided values submitted in this run.
+    /// The instance numbers of the undecided values submitted since the last restart.
     pub(super) proposed: BTreeMap<BatchId, u64>,
-    /// The replica's own instances that have a slow quorum and wait for a fast one: those since the last `Timer::Patience`, and those from
-    /// before it.
-    pub(super) waiting: [VecDeque<Instance>; 2],
-    /// The known reconfiguration entries, without those decided as no-ops.
-    pub(super) seals: BTreeSet<Instance>,
-    pub(super) reads: BTreeMap<ReadId, Reading>,
+    /// Own instances that have a slow quorum and are waiting for a fast quorum: those added since the last `Timer::FastQuorum`, and the
+    /// older ones.
+    pub(super) awaiting_fast_quorum: [VecDeque<Instance>; 2],
+    /// The known reconfiguration entries, excluding those decided as no-ops.
+    pub(super) reconfigs: BTreeSet<Instance>,
+    pub(super) reads: BTreeMap<ReadId, ReadRound>,
     pub(super) peers: BTreeMap<ReplicaId, Peer>,
     /// The replica to fetch a snapshot from if this instance is still undecided at the next tick.
-    pub(super) fetch: Option<(Instance, ReplicaId, Frontier)>,
+    pub(super) pending_fetch: Option<(Instance, ReplicaId, Frontier)>,
     pub(super) ticking: bool,
     pub(super) leaving: bool,
 }
 
 /// The quorum sizes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Limits {
+pub(super) struct QuorumSizes {
     /// The size of a slow quorum.
     pub(super) slow: usize,
     /// The size of a fast quorum.
     pub(super) fast: usize,
-    /// How many voters at most are outside a fast quorum: the papers' e.
-    pub(super) failures: usize,
+    /// The maximum number of voters outside a fast quorum: e in the papers.
+    pub(super) fast_failures_max: usize,
 }
 
-/// One lane.
+/// The instances of one lane.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Lane {
     pub(super) votes: BTreeMap<u64, Vote>,
-    /// Everything below this number is decided here.
+    /// Every instance below this number is decided locally.
     pub(super) committed: u64,
-    /// `committed` at the last tick.
-    pub(super) committed_before: u64,
-    /// One more than the last number that this replica knows of.
+    pub(super) committed_at_last_tick: u64,
+    /// One past the highest instance number known to this replica.
     pub(super) known: u64,
 }
 
 /// An instance that this replica drives, at one ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Lead {
+pub(super) struct DrivenInstance {
     pub(super) ballot: Ballot,
     pub(super) stage: Stage,
-    /// The voters that certainly hold the command.
+    /// The voters known to have the command.
     pub(super) holders: ReplicaSet,
-    /// How many ticks ago the last answer came.
+    /// Ticks since the last response.
     pub(super) ticks: u32,
-    /// How often this replica has tried to recover the instance.
+    /// The number of recovery attempts by this replica.
     pub(super) attempts: u32,
-    /// Whether another replica has joined a higher ballot.
-    pub(super) overtaken: bool,
+    /// Whether another replica has promised a higher ballot.
+    pub(super) preempted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Stage {
-    /// At the zero ballot: the voters that noted this replica's command, those of them that added nothing, and the union of their
-    /// dependencies.
-    PreAccept { answers: ReplicaSet, equal: ReplicaSet, union: Deps },
+    /// At ballot zero: the voters that pre-accepted the command, the subset that added no dependencies, and the union of all dependencies.
+    PreAccept { responders: ReplicaSet, unchanged: ReplicaSet, union: Deps },
     /// A fast commit that is not durable yet.
-    Durable,
-    /// At a higher ballot: what the voters reported.
-    Recover(Inquiry),
-    /// The vote: who has accepted.
+    AwaitingDurability,
+    /// At a higher ballot: collecting reports and validating.
+    Recover(RecoveryState),
+    /// The Accept phase, with the voters that have accepted.
     Accept { oks: ReplicaSet },
 }
 
-impl Limits {
-    pub(super) fn of(voters: usize) -> Self {
+impl QuorumSizes {
+    pub(super) fn for_voters(voters: usize) -> Self {
         let f = voters.saturating_sub(1) / 2;
-        // N ≥ 2e+f−1 so that recoveries make progress, and e ≤ f so that two fast quorums share a voter.
+        // N ≥ 2e+f−1 so that recoveries make progress, and e ≤ f so that any two fast quorums intersect.
         let e = f.min((voters + 1 - f) / 2);
-        Self { slow: voters - f, fast: voters - e, failures: e }
+        Self { slow: voters - f, fast: voters - e, fast_failures_max: e }
     }
 }
 
-/// The value that a vote is for, or that was decided.
-pub(super) fn chosen_value(vote: &Vote) -> Value {
+/// The accepted or decided value of a vote.
+pub(super) fn voted_value(vote: &Vote) -> Value {
     if vote.noop {
         return Value::Noop;
     }
-    vote.command.clone().expect("a replica must know the command that it votes for")
+    vote.command.clone().expect("a replica must have the command that it accepts")
 }
 
-/// What one voter pledged to list.
+/// The pledges received from one voter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub(super) struct Pledges {
-    /// By lane, a bound that the voter kept in every note that is not decided here.
-    pub(super) kept: Vec<u64>,
-    /// A later pledge, which does not count yet because not everything noted before it is decided here.
-    pub(super) said: Option<Pledge>,
+pub(super) struct VoterPledges {
+    /// Per lane, a bound that the voter has honoured in every pre-accept that is still undecided locally.
+    pub(super) confirmed: Vec<u64>,
+    /// A later pledge, unconfirmed because some of the voter's earlier pre-accepts are still undecided locally.
+    pub(super) pending: Option<Pledge>,
 }
 
-/// What this replica knows about another voter.
+/// The known progress and health of another voter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Peer {
     pub(super) committed: Vec<u64>,
-    pub(super) gone: Vec<u64>,
+    pub(super) discarded: Vec<u64>,
     pub(super) floor: Vec<u64>,
-    /// How many ticks ago this replica last heard it.
-    pub(super) silent: u32,
-    /// Whether the connection to it is broken.
+    /// Ticks since the last message from the peer.
+    pub(super) silent_ticks: u32,
+    /// Whether the connection to the peer is down.
     pub(super) down: bool,
 }
 
 /// A round of reads.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Reading {
+pub(super) struct ReadRound {
     pub(super) footprint: Footprint,
-    pub(super) answers: ReplicaSet,
+    pub(super) responders: ReplicaSet,
     pub(super) union: Deps,
     pub(super) ticks: u32,
 }
 
-/// What a recovering replica has learned about an instance at its ballot.
+/// The progress of a recovery at one ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub(super) struct Inquiry {
-    /// The voters that joined the ballot, and what each knew.
-    pub(super) reports: BTreeMap<ReplicaId, Report>,
-    /// Those of them that were asked to note the command.
-    pub(super) asked: ReplicaSet,
-    /// Those that have noted it.
+pub(super) struct RecoveryState {
+    /// The reports of the voters that promised the ballot.
+    pub(super) reports: BTreeMap<ReplicaId, RecoveryReport>,
+    /// The voters that were sent `Validate`.
+    pub(super) validation_sent: ReplicaSet,
+    /// The voters that responded with `ValidateOk`.
     pub(super) validated: ReplicaSet,
-    /// Undecided instances that may prove that the command was not decided fast.
-    pub(super) doubts: BTreeSet<Instance>,
-    /// Whether the command is known not to have been decided fast.
-    pub(super) impossible: bool,
+    /// Undecided instances that may prove that the command was not decided on the fast path.
+    pub(super) suspects: BTreeSet<Instance>,
+    /// Whether the command is known not to have been decided on the fast path.
+    pub(super) fast_decision_impossible: bool,
 }
 
 /// An undecided instance that this replica does not drive.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Watch {
-    /// For how many ticks nothing has changed.
+    /// Ticks without progress.
     pub(super) ticks: u32,
-    /// How many further ticks this replica waits before it recovers the instance; drawn at the first tick.
+    /// Additional ticks to wait before recovering the instance, drawn at random at the first tick.
     pub(super) delay: Option<u32>,
-    /// How often this replica has tried to recover it.
+    /// The number of recovery attempts by this replica.
     pub(super) attempts: u32,
-    /// The highest ballot round that another replica has joined.
+    /// The highest ballot round that another replica has promised.
     pub(super) round: u64,
 }
 
-impl Inquiry {
-    /// The command and its coordinator's dependencies, from a voter that noted them and added nothing.
-    pub(super) fn noted(&self) -> Option<(Value, Deps)> {
+impl RecoveryState {
+    /// The command and its initial dependencies, from a voter that pre-accepted them unchanged.
+    pub(super) fn unchanged_pre_accept(&self) -> Option<(Value, Deps)> {
         self.reports.values().find_map(|report| match report {
-            Report::PreAccepted { value, initial, equal: true } => Some((value.clone(), initial.clone())),
+            RecoveryReport::PreAccepted { value, initial_deps, unchanged: true } => Some((value.clone(), initial_deps.clone())),
             _ => None,
         })
     }

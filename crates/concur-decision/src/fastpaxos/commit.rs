@@ -1,119 +1,120 @@
-//! Decisions: the replica tells them to whoever waits, hands them to execution, and learns those that it missed.
+//! Decisions: broadcasting them, delivering them to execution, and catching up on missed ones.
 
 use super::messages::{Message, Progress};
 use super::state::{FastPaxos, Role};
-use super::{ASKED, BACKLOG_MAX, FETCHED, one};
-use crate::slots::{Learn, Lesson, Slot};
+use super::{BACKLOG_MAX, CAUGHT_UP, SNAPSHOT_FETCHED, one};
+use crate::slots::{CatchUp, CatchUpOutcome, Slot};
 use concur_core::{BatchId, Context, Frontier, Instance, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 impl FastPaxos {
-    /// A slot is decided; if that is new, hands it to execution.
-    pub(super) fn decided(&mut self, slot: u64, value: Arc<Value>, cx: &mut Context<Self>) {
+    /// Records a slot's decision, and delivers it to execution if it is new.
+    pub(super) fn learn_decision(&mut self, slot: u64, value: Arc<Value>, cx: &mut Context<Self>) {
         if self.slots.decide(slot, Arc::clone(&value)) {
-            self.settle(slot, &value, cx);
+            self.deliver_decision(slot, &value, cx);
         }
     }
 
-    fn settle(&mut self, slot: u64, value: &Value, cx: &mut Context<Self>) {
+    fn deliver_decision(&mut self, slot: u64, value: &Value, cx: &mut Context<Self>) {
         cx.decide(Instance::slot(slot), value.clone(), ());
-        self.weigh_decision(slot);
-        self.settle_own(slot, value.id(), cx);
+        self.record_decision(slot);
+        self.resolve_proposal(slot, value.id(), cx);
     }
 
-    /// Tells everyone else: voters for the value get its id, the others the whole value. The message waits for no record, since a quorum
-    /// has voted durably.
-    pub(super) fn announce(&self, slot: u64, value: &Value, voted: ReplicaSet, cx: &mut Context<Self>) {
+    /// Broadcasts a decision: voters that accepted the value get its id, the others the full value. The message waits for no record,
+    /// because a quorum has durably accepted the value.
+    pub(super) fn broadcast_decision(&self, slot: u64, value: &Value, voted: ReplicaSet, cx: &mut Context<Self>) {
         let others = cx.config.others();
         cx.send_after(Ticket(0), others.intersection(voted), Message::Decided { slot, id: value.id() });
-        let told = Learn::Told { first: slot, values: vec![value.clone()], decided: self.slots.decided() };
-        cx.send_after(Ticket(0), others.minus(voted), Message::Learn(told));
+        let decisions = CatchUp::Decisions { first: slot, values: vec![value.clone()], decided: self.slots.decided() };
+        cx.send_after(Ticket(0), others.minus(voted), Message::CatchUp(decisions));
     }
 
-    /// Tells a decision to a replica that asks about its slot.
-    pub(super) fn tell(&self, to: ReplicaId, slot: u64, cx: &mut Context<Self>) {
+    /// Sends a slot's decision in response to a request about that slot.
+    pub(super) fn send_decision(&self, to: ReplicaId, slot: u64, cx: &mut Context<Self>) {
         let learn = match self.slots.get(slot) {
-            Some(Slot::Decided(value)) => Learn::Told { first: slot, values: vec![Value::clone(value)], decided: self.slots.decided() },
-            _ => Learn::Forgotten { below: self.slots.base() },
+            Some(Slot::Decided(value)) => {
+                CatchUp::Decisions { first: slot, values: vec![Value::clone(value)], decided: self.slots.decided() }
+            }
+            _ => CatchUp::Compacted { below: self.slots.base() },
         };
-        // A quorum holds the decision durably; or it is truncated, and applied here durably.
-        cx.send_after(Ticket(0), one(to), Message::Learn(learn));
+        // Either a quorum holds the decision durably, or it is compacted and durably applied here.
+        cx.send_after(Ticket(0), one(to), Message::CatchUp(learn));
     }
 
-    /// A value for which this replica voted is decided.
-    pub(super) fn told_decided(&mut self, from: ReplicaId, slot: u64, id: Option<BatchId>, cx: &mut Context<Self>) {
+    /// Handles the decision of a value that this replica accepted.
+    pub(super) fn handle_decided(&mut self, from: ReplicaId, slot: u64, id: Option<BatchId>, cx: &mut Context<Self>) {
         if self.slots.is_decided(slot) {
             return;
         }
         match self.value_of(slot, id) {
-            Some(value) => self.decided(slot, value, cx),
+            Some(value) => self.learn_decision(slot, value, cx),
             None => {
-                self.slots.hear_of(slot + 1);
-                self.ask(one(from), cx);
+                self.slots.observe_slots_below(slot + 1);
+                self.request_decisions(one(from), cx);
             }
         }
     }
 
-    /// A peer tells its progress, asks or answers. One question in each tick is enough, as long as the answers bring news.
-    pub(super) fn learn(&mut self, from: ReplicaId, said: Learn, cx: &mut Context<Self>) {
-        let told = matches!(said, Learn::Told { .. });
-        if let Learn::Told { first, .. } = &said
+    /// Handles a catch-up message. At most one request is sent per tick, except to follow up a response that contained new decisions.
+    pub(super) fn handle_catch_up(&mut self, from: ReplicaId, message: CatchUp, cx: &mut Context<Self>) {
+        let decisions = matches!(message, CatchUp::Decisions { .. });
+        if let CatchUp::Decisions { first, .. } = &message
             && *first >= self.slots.decided().saturating_add(BACKLOG_MAX)
         {
             return;
         }
-        let Lesson { decided, answer, fetch } = self.peers.take(from, said, &mut self.slots, cx.config.message_bytes_max);
+        let CatchUpOutcome { decided, response, fetch_below } =
+            self.peers.handle_catch_up(from, message, &mut self.slots, cx.config.message_bytes_max);
         for (slot, value) in decided {
-            cx.note(ASKED, Some(Instance::slot(slot)));
-            self.settle(slot, &value, cx);
+            cx.note(CAUGHT_UP, Some(Instance::slot(slot)));
+            self.deliver_decision(slot, &value, cx);
         }
-        if let Some(below) = fetch {
-            cx.note(FETCHED, None);
-            // A snapshot is on its way.
-            if let Role::Leading(leading) = &mut self.role {
-                leading.unlearned = 0;
+        if let Some(below) = fetch_below {
+            cx.note(SNAPSHOT_FETCHED, None);
+            // A snapshot is being fetched.
+            if let Role::Leading(coordinator) = &mut self.role {
+                coordinator.catch_up_stall_ticks = 0;
             }
             cx.fetch(from, Frontier::slots(cx.config.epoch, below));
         }
-        match answer {
-            Some(Learn::Ask { .. }) if self.asked && !told => {}
-            Some(Learn::Ask { .. }) => self.ask(one(from), cx),
+        match response {
+            Some(CatchUp::Request { .. }) if self.catch_up_requested && !decisions => {}
+            Some(CatchUp::Request { .. }) => self.request_decisions(one(from), cx),
             // A quorum holds every decision durably.
-            Some(answer) => cx.send_after(Ticket(0), one(from), Message::Learn(answer)),
+            Some(answer) => cx.send_after(Ticket(0), one(from), Message::CatchUp(answer)),
             None => {}
         }
     }
 
-    /// A peer ticks and tells its progress. If this replica rests, it answers, because the peer waits to hear how far the others are. A
-    /// coordinator answers by showing that it is alive, which it does anyway while it ticks.
-    pub(super) fn beaten(&mut self, from: ReplicaId, said: Progress, cx: &mut Context<Self>) {
-        self.learn_progress(from, said, cx);
+    /// Records a peer's progress. If this replica is not ticking it responds with its own, which the peer is waiting for. A coordinator
+    /// responds with `Lead`, which it sends anyway while it ticks.
+    pub(super) fn handle_heartbeat(&mut self, from: ReplicaId, message: Progress, cx: &mut Context<Self>) {
+        self.record_peer_progress(from, message, cx);
         if self.ticking || from == self.me {
             return;
         }
         if matches!(self.role, Role::Leading(_)) {
-            return self.show(one(from), cx);
+            return self.send_lead(one(from), cx);
         }
-        // Nobody relies on this message: a peer that it concerns asks. So it waits for no record.
-        let summary = Learn::Summary { decided: self.slots.decided(), known: self.slots.known() };
-        cx.send_after(Ticket(0), one(from), Message::Learn(summary));
+        // The summary is only a hint that prompts a lagging peer to request decisions, so it waits for no record.
+        let summary = CatchUp::Summary { decided: self.slots.decided(), known: self.slots.known() };
+        cx.send_after(Ticket(0), one(from), Message::CatchUp(summary));
     }
 
-    /// Tells everyone else this replica's progress.
-    pub(super) fn beat(&self, cx: &mut Context<Self>) {
-        // Nobody relies on this message: a peer that it concerns asks. So it waits for no record.
-        cx.send_after(Ticket(0), cx.config.others(), Message::Beat { progress: self.progress() });
+    /// Broadcasts this replica's progress.
+    pub(super) fn send_heartbeat(&self, cx: &mut Context<Self>) {
+        // The heartbeat is only a hint that prompts a lagging peer to request decisions, so it waits for no record.
+        cx.send_after(Ticket(0), cx.config.others(), Message::Heartbeat { progress: self.progress() });
     }
 
-    /// This replica's progress.
     pub(super) fn progress(&self) -> Progress {
         Progress { decided: self.slots.decided(), known: self.slots.known(), floor: self.floor }
     }
 
-    /// Takes note of a peer's progress.
-    pub(super) fn learn_progress(&mut self, from: ReplicaId, said: Progress, cx: &mut Context<Self>) {
-        let floor = self.floors.entry(from).or_default();
-        *floor = said.floor.max(*floor);
-        self.learn(from, Learn::Summary { decided: said.decided, known: said.known }, cx);
+    pub(super) fn record_peer_progress(&mut self, from: ReplicaId, message: Progress, cx: &mut Context<Self>) {
+        let floor = self.peer_floors.entry(from).or_default();
+        *floor = message.floor.max(*floor);
+        self.handle_catch_up(from, CatchUp::Summary { decided: message.decided, known: message.known }, cx);
     }
 }

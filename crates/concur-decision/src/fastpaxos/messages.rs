@@ -1,41 +1,41 @@
 //! Fast Paxos's messages, records and timers.
 
-use crate::slots::{Kept, Learn, Vote};
+use crate::slots::{CatchUp, StoredSlot, Vote};
 use concur_core::{Ballot, BatchId, ReadId, Urgent, Value, wire_enum, wire_struct};
 
-/// What a voter holds in one slot.
+/// A voter's state in one slot, as reported in phase 1.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Reported {
+pub struct SlotReport {
     /// The slot.
     pub slot: u64,
     /// The vote, or the decision.
-    pub kept: Kept,
+    pub state: StoredSlot,
 }
 
 /// A replica's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Progress {
-    /// It knows every decision below this slot.
+    /// The replica knows every decision below this slot.
     pub decided: u64,
-    /// One more than the last slot that it knows of.
+    /// One past the highest slot known to the replica.
     pub known: u64,
-    /// It has durably applied everything below this slot.
+    /// The replica has durably applied every slot below this one.
     pub floor: u64,
 }
 
 /// The messages between replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// The sender asks whether the receiver would promise this ballot. This disturbs no coordinator.
-    Canvass {
+    /// Checks whether the receiver would promise this ballot, without disrupting the coordinator.
+    PreVote {
         /// The ballot.
         ballot: Ballot,
     },
-    /// The answer.
-    Canvassed {
-        /// The ballot asked about.
+    /// The response to `PreVote`.
+    PreVoteResponse {
+        /// The ballot of the request.
         ballot: Ballot,
-        /// Whether the sender would promise it, and hears no coordinator.
+        /// Whether the sender would promise the ballot and has no live coordinator.
         granted: bool,
         /// The highest round that the sender knows.
         round: u64,
@@ -48,46 +48,46 @@ pub enum Message {
         from: u64,
     },
     /// Phase 1b: the sender has promised the ballot, and reports its votes from `from` up to `to`.
-    Promised {
+    Promise {
         /// The ballot.
         ballot: Ballot,
-        /// The first slot that this answer covers.
+        /// The first slot that this response covers.
         from: u64,
-        /// Everything below is decided. `slots` lacks what is truncated of it.
+        /// Every slot below this one is decided. `slots` omits those that are compacted.
         below: u64,
-        /// Where the next answer begins; the greatest number if this is the last.
+        /// The first slot of the next response, or `u64::MAX` if this is the last.
         to: u64,
-        /// The votes and decisions in between.
-        slots: Vec<Reported>,
+        /// The votes and decisions in the range.
+        slots: Vec<SlotReport>,
     },
     /// The sender has promised a higher ballot.
-    Refused {
-        /// That one.
+    Nack {
+        /// The promised ballot.
         ballot: Ballot,
     },
-    /// The coordinator is alive and tells how slots are used at its ballot: phase 2a with "any" for every slot from `fast` on.
+    /// The coordinator's heartbeat, which also serves as phase 2a with "any" for every slot from `fast` on.
     Lead {
-        /// Its ballot.
+        /// The coordinator's ballot.
         ballot: Ballot,
         /// The round is fast from this slot on. `None` means that proposers send their values to the coordinator.
         fast: Option<u64>,
-        /// How far the coordinator is.
+        /// The coordinator's progress.
         progress: Progress,
     },
-    /// The answer to `Lead`, about what the sender knows durably.
-    Followed {
+    /// The response to `Lead`, reflecting the sender's durable state.
+    LeadResponse {
         /// The ballot.
         ballot: Ballot,
-        /// From which slot on it knows the ballot to be fast.
+        /// The first fast slot of the ballot, if known to the sender.
         fast: Option<u64>,
-        /// How far this replica is.
+        /// The sender's progress.
         progress: Progress,
     },
     /// A proposer's value, for a slot of a fast round.
     Propose {
         /// The round.
         ballot: Ballot,
-        /// From which slot on the ballot is fast.
+        /// The first fast slot of the ballot.
         fast: u64,
         /// The slot that the proposer believes to be the next free one.
         slot: u64,
@@ -104,7 +104,7 @@ pub enum Message {
         value: Value,
     },
     /// Phase 2b in either kind of round: a durable vote. In a fast round it also promises the next round for this slot.
-    Voted {
+    Accepted {
         /// The ballot.
         ballot: Ballot,
         /// The slot.
@@ -112,130 +112,130 @@ pub enum Message {
         /// The id of the value; `None` for a no-op.
         id: Option<BatchId>,
     },
-    /// Phase 1a of the odd round after a fast one, for one slot.
-    Finish {
-        /// The ballot to join.
+    /// Phase 1a of the recovery round (the odd round after a fast one), for one slot.
+    PrepareSlot {
+        /// The ballot to promise.
         ballot: Ballot,
         /// The slot.
         slot: u64,
     },
     /// Phase 1b for one slot.
-    Joined {
+    PromiseSlot {
         /// The ballot.
         ballot: Ballot,
         /// The slot.
         slot: u64,
-        /// The last vote there, if there is one.
+        /// The last vote in the slot, if any.
         vote: Option<Vote>,
     },
-    /// A value for which the receiver voted is decided.
+    /// A value that the receiver accepted is decided.
     Decided {
         /// The slot.
         slot: u64,
-        /// The name of the value, none if it is a no-op.
+        /// The id of the value; `None` for a no-op.
         id: Option<BatchId>,
     },
-    /// The sender ticks and tells its progress. A receiver that rests answers with its own; a coordinator answers with `Lead`.
-    Beat {
-        /// How far it is.
+    /// Reports the sender's progress. A receiver that is not ticking responds with its own; a coordinator responds with `Lead`.
+    Heartbeat {
+        /// The sender's progress.
         progress: Progress,
     },
-    /// Missed decisions.
-    Learn(Learn),
-    /// The sender asks which slots the receiver knows, for a read.
-    Query {
+    /// A request or response for missed decisions.
+    CatchUp(CatchUp),
+    /// Requests the receiver's highest known slot, for a quorum read.
+    ReadRequest {
         /// The read.
         id: ReadId,
     },
-    /// The answer.
-    Known {
+    /// The response to `ReadRequest`.
+    ReadResponse {
         /// The read.
         id: ReadId,
-        /// One past the last slot known of here.
+        /// One past the highest slot known to the sender.
         known: u64,
     },
-    /// The coordinator stops, and the receiver is to take over at once.
-    TakeOver {
-        /// Its ballot.
+    /// The coordinator is stopping; the receiver must take over immediately.
+    TimeoutNow {
+        /// The coordinator's ballot.
         ballot: Ballot,
     },
-    /// A replica's message to itself, which shows that its disk keeps up.
-    Echo {
+    /// A replica's message to itself, whose delivery shows that its disk is keeping up.
+    DiskProbe {
         /// The ballot at which it was sent.
         ballot: Ballot,
     },
 }
 
-wire_struct!(Reported { slot, kept });
+wire_struct!(SlotReport { slot, state });
 wire_struct!(Progress { decided, known, floor });
 wire_enum!(Message {
-    0 => Canvass { ballot },
-    1 => Canvassed { ballot, granted, round },
+    0 => PreVote { ballot },
+    1 => PreVoteResponse { ballot, granted, round },
     2 => Prepare { ballot, from },
-    3 => Promised { ballot, from, below, to, slots },
-    4 => Refused { ballot },
+    3 => Promise { ballot, from, below, to, slots },
+    4 => Nack { ballot },
     5 => Lead { ballot, fast, progress },
-    6 => Followed { ballot, fast, progress },
+    6 => LeadResponse { ballot, fast, progress },
     7 => Propose { ballot, fast, slot, value },
     8 => Accept { ballot, slot, value },
-    9 => Voted { ballot, slot, id },
-    10 => Finish { ballot, slot },
-    11 => Joined { ballot, slot, vote },
+    9 => Accepted { ballot, slot, id },
+    10 => PrepareSlot { ballot, slot },
+    11 => PromiseSlot { ballot, slot, vote },
     12 => Decided { slot, id },
-    13 => Learn(learn),
-    14 => Query { id },
-    15 => Known { id, known },
-    16 => TakeOver { ballot },
-    17 => Echo { ballot },
-    18 => Beat { progress },
+    13 => CatchUp(learn),
+    14 => ReadRequest { id },
+    15 => ReadResponse { id, known },
+    16 => TimeoutNow { ballot },
+    17 => DiskProbe { ballot },
+    18 => Heartbeat { progress },
 });
 
 impl Urgent for Message {
     fn urgent(&self) -> bool {
         matches!(
             self,
-            Self::Canvass { .. }
-                | Self::Canvassed { .. }
+            Self::PreVote { .. }
+                | Self::PreVoteResponse { .. }
                 | Self::Prepare { .. }
-                | Self::Refused { .. }
+                | Self::Nack { .. }
                 | Self::Lead { .. }
-                | Self::Followed { .. }
-                | Self::TakeOver { .. }
-                | Self::Echo { .. }
+                | Self::LeadResponse { .. }
+                | Self::TimeoutNow { .. }
+                | Self::DiskProbe { .. }
         )
     }
 }
 
-/// The records that survive a crash. Decisions are not among them, except in a checkpoint: a replica that lost them asks, or finds them
-/// again in the votes. This saves one disk write for each decision.
+/// The records that survive a crash. Decisions are recorded only in checkpoints: a replica that lost them requests them or rediscovers them
+/// from the votes. This saves one disk write per decision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Record {
     /// The replica promised a ballot for every slot, or learned that the ballot is fast.
     Promised {
         /// The ballot.
         ballot: Ballot,
-        /// From where on it is fast, if that is known.
+        /// The first fast slot of the ballot, if known.
         fast: Option<u64>,
     },
-    /// The replica voted.
-    Voted {
+    /// The replica accepted a value.
+    Accepted {
         /// The slot.
         slot: u64,
         /// The ballot.
         ballot: Ballot,
-        /// Whether this was in a fast round; then the vote also promises the next one.
+        /// Whether the round was fast, in which case the vote also promises the recovery round.
         fast: bool,
         /// The value.
         value: Value,
     },
-    /// The replica joined a ballot for one slot.
-    Joined {
+    /// The replica promised a ballot for one slot.
+    SlotPromised {
         /// The slot.
         slot: u64,
         /// The ballot.
         ballot: Ballot,
     },
-    /// Every slot below is decided and truncated.
+    /// Every slot below `below` is decided and compacted.
     Base {
         /// The first slot that is kept.
         below: u64,
@@ -244,24 +244,24 @@ pub enum Record {
     Slot {
         /// The slot.
         slot: u64,
-        /// What is kept of it.
-        kept: Kept,
+        /// The slot's state.
+        state: StoredSlot,
     },
 }
 
 wire_enum!(Record {
     0 => Promised { ballot, fast },
-    1 => Voted { slot, ballot, fast, value },
-    2 => Joined { slot, ballot },
+    1 => Accepted { slot, ballot, fast, value },
+    2 => SlotPromised { slot, ballot },
     3 => Base { below },
-    4 => Slot { slot, kept },
+    4 => Slot { slot, state },
 });
 
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The heartbeat, at which the replica retries messages, suspects a coordinator and catches up.
+    /// The heartbeat interval, which drives retransmission, failure detection and catch-up.
     Tick,
-    /// How long a coordinator waits for missing votes in fast slots.
-    Patience,
+    /// The coordinator's timeout for missing votes in fast slots.
+    FastQuorum,
 }

@@ -1,83 +1,83 @@
-//! Fast Paxos: a proposer sends its value straight to the voters, and a quorum somewhat larger than a majority chooses it in two message
+//! Fast Paxos: a proposer sends its value directly to the voters, and a quorum somewhat larger than a majority chooses it in two message
 //! delays.
 //!
 //! Leslie Lamport, "Fast Paxos", Distributed Computing 19(2), 2006. The paper's *acceptor* is our voter, its *round* our ballot, and its
-//! *instance* our slot. One lane of slots is decided, and applied in order.
+//! *instance* our slot. There is one lane of slots, applied in order.
 //!
 //! **How it works.**
 //!
-//! 1. A *coordinator* is elected like a leader of Multi-Paxos, by phase 1 for every slot from its first undecided one on. It finishes what
-//!    the answers report by classic votes.
-//! 2. Then it says "any" for all later slots, once: from slot `k` on its ballot is *fast* (§3.1).
-//! 3. In a fast round a proposer sends its value to all voters, for the slot that it believes to be the next free one. Each voter votes,
-//!    durably, for the first value that reaches it for that slot and round, and tells the proposer and the coordinator.
-//! 4. Equal votes of a fast quorum choose the value. The proposer sees this first and tells everyone. If its value lost the slot, it
-//!    proposes the value again in a later one.
+//! 1. A *coordinator* is elected like a Multi-Paxos leader, by running phase 1 for every slot from its first undecided one on. It decides
+//!    the reported values in classic rounds.
+//! 2. It then sends "any" once, for all later slots: from slot `k` on its ballot is *fast* (§3.1).
+//! 3. In a fast round a proposer sends its value to all voters, for the slot that it believes is the next free one. Each voter durably
+//!    accepts the first value that it receives for that slot and round, and notifies the proposer and the coordinator.
+//! 4. Matching votes from a fast quorum choose the value. The proposer learns this first and broadcasts it. If its value lost the slot, it
+//!    re-proposes the value in a later slot.
 //!
-//! **Ballots come in pairs.** An even round is a coordinator's own, for all slots: classic below `k` and fast from there on, so no slot
-//! gets both "any" and a value at one ballot. The odd round above it, with the same owner, finishes single slots of the even one: those in
-//! which values collided, votes are missing, or nobody voted.
+//! **Ballots come in pairs.** An even round is a coordinator's *main* ballot, for all slots: classic below `k` and fast from there on, so
+//! no slot gets both "any" and a value at one ballot. The odd round above it, with the same owner, is its *recovery* ballot. It decides
+//! individual slots of the even round in which values collided or votes are missing.
 //!
-//! In the paper a vote of round i counts as a promise for round i+1 if both have the same coordinator (§3.2, coordinated recovery). Here
-//! ballots are ordered by round, then by owner, so ballots of other owners lie between the two. Therefore a fast vote also *joins* the odd
-//! round for its slot, in the same record, and is a real promise. Voters that have not voted are asked (`Finish`), and join by their
-//! answer.
+//! In the paper a vote in round i counts as a promise for round i+1 if both have the same coordinator (§3.2, coordinated recovery). Here
+//! ballots are ordered by round and then by owner, so other owners' ballots lie between the two. A fast vote therefore also explicitly
+//! promises the recovery ballot for its slot, in the same record. Voters that have not voted are sent `PrepareSlot`, and promise in their
+//! response.
 //!
-//! **Which value** (rule O4, `choose`): the value of the highest ballot voted in. If that ballot was fast and has several values, it is the
-//! one that a fast quorum may have chosen, judging by the answers ([`QuorumSystem::may_be_chosen`]). There is at most one, since two fast
-//! quorums and one of phase 1 always share a voter. If there is none, any value is allowed, and the one with the most votes is taken. If
-//! the quorums do not overlap in this way (weights, or sizes that a user chose), no round is ever fast and [`FastPaxos`] decides by classic
-//! rounds only.
+//! **Value selection** (rule O4, `value_selection`) picks the value of the highest ballot with votes. If that ballot was fast and has
+//! several values, it picks the one that a fast quorum may have chosen, judging by the responses ([`QuorumSystem::may_be_chosen`]). There
+//! is at most one, because two fast quorums and a phase 1 quorum always share a voter. If there is none, any value is safe, and the one
+//! with the most votes is picked. If the quorums do not intersect in this way (weights, or user-defined sizes), no round is ever fast and
+//! [`FastPaxos`] uses classic rounds only.
 //!
-//! **Falling back.** The coordinator weighs disputed slots, in which values collided or votes were missing, against the others. If there are
-//! too many, or too few live voters for a fast quorum, it closes the fast round by a phase 1 at its next even ballot, and stays classic for
-//! a while; other replicas forward their values to it. It returns to fast rounds by an "any" for the slots that it has not used. A
-//! reconfiguration entry never travels in a fast round: the coordinator closes the round, proposes the entry, and opens no other round
-//! beside it.
+//! **Falling back.** The coordinator tracks the share of *contended* slots, in which values collided or votes were missing. If it is too
+//! high, or too few voters are alive for a fast quorum, the coordinator closes the fast round by running phase 1 at its next even ballot
+//! and stays classic for a hold-down period; other replicas forward their values to it. It returns to fast rounds by sending "any" for the
+//! slots that it has not used. A reconfiguration entry is never proposed in a fast round: the coordinator closes the round, proposes the
+//! entry, and opens no fast round while it is pending.
 //!
-//! **The first ballot needs no phase 1,** because nothing older exists. Every voter enters an epoch with its promise given to round 2 of
-//! the first voter, open from slot 0 on, so that anyone can propose at once. That voter coordinates the ballot only in the run of the
-//! process that entered the epoch; a later run cannot know what the earlier one sent, and has to be elected.
+//! **The first ballot needs no phase 1,** because no older ballot exists. Every voter enters an epoch having promised round 2 of the first
+//! voter, fast from slot 0, so any replica can propose immediately. The first voter coordinates that ballot only until its process
+//! restarts; after a restart it cannot know what it sent before, and must be elected.
 //!
-//! **A process that restarts.** A promise, a vote, and the fact that a ballot is fast are durable before they are answered, so a voter
-//! never votes twice in a round. A coordinator never resumes its ballot, nor the odd one that belongs to it: its own promise is durable
-//! before its first phase 1a leaves, so it is elected again at a higher one. A proposer keeps no record. It may use a slot again for
-//! another value in the same round; that is just another proposal to voters that vote once, and each vote names its value, so it never
-//! counts for another. So a proposal waits for no disk except the voters'.
+//! **Restarts.** A promise, a vote, and the fact that a ballot is fast are durable before the response is sent, so a voter never votes
+//! twice in a round. A coordinator never resumes its main or recovery ballot: its own promise is durable before its first phase 1a is sent,
+//! so it is re-elected at a higher ballot. A proposer persists nothing. It may reuse a slot for another value in the same round; that is
+//! just one more proposal to voters that vote only once, and each vote identifies its value, so it never counts for another. A proposal
+//! therefore waits only for the voters' disks.
 //!
-//! **Not in the paper:** a canvass before phase 1 (like Raft's pre-vote), so that a wrong suspicion disturbs no coordinator; check-quorum
-//! and a test of its own disk, by which a coordinator that cannot work steps down; catch-up and reads as in the other slot protocols here.
-//! Uncoordinated recovery (§3.2) is left out: the coordinator hears every vote anyway, and voters that choose by themselves would have to
-//! see each other's votes. Proposals go to all voters whatever the volume, since a fast quorum is nearly all of them.
+//! **Additions to the paper:** a pre-vote before phase 1 (as in Raft), so that a false suspicion does not disrupt the coordinator;
+//! check-quorum and a disk probe, which make a coordinator step down if it cannot work; catch-up and reads as in the other slot protocols.
+//! Uncoordinated recovery (§3.2) is omitted: the coordinator receives every vote anyway, whereas voters that recover on their own would
+//! have to see each other's votes. Proposals go to all voters regardless of load, because a fast quorum is nearly all of them.
 //!
-//! - `elect`: suspicion, the canvass, following a coordinator.
+//! - `election`: failure detection, pre-vote, following a coordinator.
 //! - `prepare`: phase 1 and its reports.
-//! - `propose`: submitted values, here and in fast rounds.
-//! - `accept`: the voter.
-//! - `collide`: the coordinator's tally: collisions, missing votes, gaps.
-//! - `lead`: the coordinator between classic and fast rounds.
-//! - `commit`: telling and learning decisions.
-//! - `pace`: the heartbeat. `read`: quorum reads. `restart`: records, installed snapshots, truncation.
+//! - `proposal`: submitted values, in classic and fast rounds.
+//! - `accept`: the acceptor role.
+//! - `collision`: the coordinator's tally: collisions, missing votes, holes.
+//! - `coordinator`: switching between classic and fast rounds.
+//! - `commit`: broadcasting and learning decisions.
+//! - `heartbeat`: the tick. `quorum_read`: reads. `restart`: records, installed snapshots, compaction.
 //! - `state`: a replica's state.
 //!
-//! What it does not do: batching, execution, at-most-once, membership. It gives no order to the values that one proposer has in several
-//! fast slots.
+//! Out of scope: batching, execution, at-most-once semantics and membership. The values that one proposer has in several fast slots are not
+//! ordered relative to each other.
 
 mod accept;
-mod choose;
-mod collide;
+mod collision;
 mod commit;
-mod elect;
-mod lead;
+mod coordinator;
+mod election;
+mod heartbeat;
 mod messages;
-mod pace;
 mod prepare;
-mod propose;
-mod read;
+mod proposal;
+mod quorum_read;
 mod restart;
 mod state;
+mod value_selection;
 
-pub use messages::{Message, Progress, Record, Reported, Timer};
+pub use messages::{Message, Progress, Record, SlotReport, Timer};
 pub use state::FastPaxos;
 
 use concur_core::{
@@ -102,31 +102,31 @@ impl Protocol for FastPaxos {
         has_leader: false,
         one_ballot: true,
         delay: Delay::Fast,
-        delays: "2, or 4 in a collision: at any replica, and more if several collide again; 2 at the coordinator and 4 elsewhere once it \
-                 falls back to classic rounds",
-        quorums: "fast: three quarters of the voters, rounded up; classic and recovery: a majority. With weights, or sizes where two \
-                  fast quorums and one of recovery need not share a voter, classic rounds only",
-        reads: "a majority's answers: a round trip, then every slot that it knows of is executed",
-        choose: "writes come one at a time, from anywhere, and the way to a leader would cost more than the larger quorum",
-        avoid: "several replicas write at the same time: they collide in every slot, and it works as Multi-Paxos does, or slower",
+        delays: "2, or 4 in a collision: at any replica, more after repeated collisions; 2 at the coordinator and 4 elsewhere after \
+                falling back to classic rounds",
+        quorums: "fast: three quarters of the voters, rounded up; classic and recovery: a majority. Classic rounds only with weights, or \
+                 with sizes where two fast quorums and a recovery quorum need not intersect",
+        reads: "quorum read: one round trip to a majority, then every slot known to it is applied",
+        choose: "writes arrive one at a time, from anywhere, and the trip to a leader would cost more than the larger quorum",
+        avoid: "several replicas write concurrently: they collide in every slot, and it performs like Multi-Paxos or worse",
         transitions: &[
             FAST,
             CLASSIC,
             COLLISION,
             RECOVERY,
-            HOLE,
-            AGAIN,
+            HOLE_FILLED,
+            REPROPOSED,
             ELECTED,
             FELL_BACK,
-            RETURNED,
-            CLOSED_FOR_SEAL,
-            CANVASS_REFUSED,
-            OVERTAKEN,
+            RETURNED_TO_FAST,
+            CLOSED_FOR_RECONFIG,
+            PRE_VOTE_REJECTED,
+            PREEMPTED,
             RESIGNED,
             RESTARTED,
-            ASKED,
-            FETCHED,
-            BARRIER,
+            CAUGHT_UP,
+            SNAPSHOT_FETCHED,
+            BARRIER_READ,
         ],
     };
 
@@ -139,16 +139,16 @@ impl Protocol for FastPaxos {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
             Input::Expired(Timer::Tick) => self.tick(cx),
-            Input::Expired(Timer::Patience) => self.lose_patience(cx),
-            Input::Wanted(instance) => self.want(instance, cx),
+            Input::Expired(Timer::FastQuorum) => self.handle_fast_quorum_timeout(cx),
+            Input::Wanted(instance) => self.handle_wanted(instance, cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Installed(mark) => self.installed(&mark, cx),
+            Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.raise_floor(&frontier, cx),
-            Input::Peer(id, Health::Up) => self.peer_up(id, cx),
-            Input::Peer(id, Health::Down) => self.peer_down(id, cx),
-            Input::Leave => self.leave(cx),
+            Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
+            Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
+            Input::Leave => self.handle_leave(cx),
         }
-        self.wake_if_busy(cx);
+        self.start_ticking_if_busy(cx);
     }
 
     fn checkpoint(&self) -> Vec<Record> {
@@ -157,9 +157,9 @@ impl Protocol for FastPaxos {
 
     fn inspect(&self) -> Inspection {
         let (retained, retained_bytes) = self.slots.retained();
-        let classic = matches!(&self.role, Role::Leading(leading) if leading.fast.is_none());
+        let classic = matches!(&self.role, Role::Leading(coordinator) if coordinator.fast.is_none());
         Inspection {
-            role: self.role.name(self.place.is_some()),
+            role: self.role.name(self.voter_index.is_some()),
             ballot: self.promised.round,
             leader: if classic { Some(self.promised.owner) } else { self.coordinator().filter(|_| self.fast.is_none()) },
             undecided: self.slots.known() - self.slots.decided(),
@@ -170,7 +170,7 @@ impl Protocol for FastPaxos {
                 ("fast from", self.fast.map_or("-".into(), |slot| slot.to_string())),
                 ("decided", self.slots.decided().to_string()),
                 ("base", self.slots.base().to_string()),
-                ("own proposals", self.mine.len().to_string()),
+                ("own proposals", self.proposals.len().to_string()),
             ],
         }
     }
@@ -180,125 +180,128 @@ const FAST: &str = "fast decision";
 const CLASSIC: &str = "classic decision";
 const COLLISION: &str = "collision";
 const RECOVERY: &str = "coordinated recovery";
-const HOLE: &str = "hole filled";
-const AGAIN: &str = "value proposed again after losing its slot";
+const HOLE_FILLED: &str = "hole filled";
+const REPROPOSED: &str = "value proposed again after losing its slot";
 const ELECTED: &str = "coordinator elected";
 const FELL_BACK: &str = "fell back to classic";
-const RETURNED: &str = "returned to fast";
-const CLOSED_FOR_SEAL: &str = "fast round closed for a seal";
-const CANVASS_REFUSED: &str = "canvass refused";
-const OVERTAKEN: &str = "coordinator overtaken";
+const RETURNED_TO_FAST: &str = "returned to fast";
+const CLOSED_FOR_RECONFIG: &str = "fast round closed for reconfiguration";
+const PRE_VOTE_REJECTED: &str = "coordinator pre-vote rejected";
+const PREEMPTED: &str = "coordinator preempted";
 const RESIGNED: &str = "coordinator resigned";
 const RESTARTED: &str = "restarted coordinator";
-const ASKED: &str = "learned by asking";
-const FETCHED: &str = "state fetched for what is forgotten";
-const BARRIER: &str = "barrier read";
+const CAUGHT_UP: &str = "learned by catch-up";
+const SNAPSHOT_FETCHED: &str = "snapshot fetched for compacted slots";
+const BARRIER_READ: &str = "barrier read";
 
-/// The bound for slots and rounds; a message with a higher one is dropped, so that counting up never overflows.
+/// The upper bound on slots and rounds. A message with a higher number is dropped, so that increments never overflow.
 const NUMBERS_MAX: u64 = 1 << 62;
 /// How far beyond the decided slots a replica votes and proposes.
 const BACKLOG_MAX: u64 = 1 << 16;
 
 impl FastPaxos {
-    /// Dispatches a message. Malformed ones, and those that come from no voter, are dropped.
+    /// Dispatches a message, dropping it if it is malformed or its sender is not a voter.
     fn receive(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
-        if self.place.is_none() || !cx.config.voters().contains(from) || !self.makes_sense(from, &message, cx) {
+        if self.voter_index.is_none() || !cx.config.voters().contains(from) || !self.is_well_formed(from, &message, cx) {
             return;
         }
-        self.peers.heard(from);
+        self.peers.record_contact(from);
         match message {
-            Message::Canvass { ballot } => self.asked_for_favour(from, ballot, cx),
-            Message::Canvassed { ballot, granted, round } => self.count_favour(from, ballot, granted, round, cx),
-            Message::Prepare { ballot, from: slot } => self.asked_to_promise(from, ballot, slot, cx),
-            Message::Promised { ballot, from: slot, below, to, slots } => self.count_promise(from, ballot, [slot, below, to], slots, cx),
-            Message::Refused { ballot } => self.overtaken_by(ballot, cx),
-            Message::Lead { ballot, fast, progress } => self.led(from, ballot, fast, progress, cx),
-            Message::Followed { ballot, fast, progress } => self.followed(from, ballot, fast, progress, cx),
-            Message::Propose { ballot, fast, slot, value } => self.asked_fast(from, ballot, fast, slot, value, cx),
-            Message::Accept { ballot, slot, value } => self.asked_to_accept(from, ballot, slot, value, cx),
-            Message::Voted { ballot, slot, id } => self.count_vote(from, ballot, slot, id, cx),
-            Message::Finish { ballot, slot } => self.asked_to_join(from, ballot, slot, cx),
-            Message::Joined { ballot, slot, vote } => self.count_join(from, ballot, slot, vote, cx),
-            Message::Decided { slot, id } => self.told_decided(from, slot, id, cx),
-            Message::Beat { progress } => self.beaten(from, progress, cx),
-            Message::Learn(learn) => self.learn(from, learn, cx),
-            Message::Query { id } => self.asked_what_is_known(from, id, cx),
-            Message::Known { id, known } => self.count_known(from, id, known, cx),
-            Message::TakeOver { ballot } => self.take_over(from, ballot, cx),
-            Message::Echo { ballot } => self.hear_echo(from, ballot),
+            Message::PreVote { ballot } => self.handle_pre_vote(from, ballot, cx),
+            Message::PreVoteResponse { ballot, granted, round } => self.handle_pre_vote_response(from, ballot, granted, round, cx),
+            Message::Prepare { ballot, from: slot } => self.handle_prepare(from, ballot, slot, cx),
+            Message::Promise { ballot, from: slot, below, to, slots } => self.handle_promise(from, ballot, [slot, below, to], slots, cx),
+            Message::Nack { ballot } => self.handle_nack(ballot, cx),
+            Message::Lead { ballot, fast, progress } => self.handle_lead(from, ballot, fast, progress, cx),
+            Message::LeadResponse { ballot, fast, progress } => self.handle_lead_response(from, ballot, fast, progress, cx),
+            Message::Propose { ballot, fast, slot, value } => self.handle_propose(from, ballot, fast, slot, value, cx),
+            Message::Accept { ballot, slot, value } => self.handle_accept(from, ballot, slot, value, cx),
+            Message::Accepted { ballot, slot, id } => self.handle_accepted(from, ballot, slot, id, cx),
+            Message::PrepareSlot { ballot, slot } => self.handle_prepare_slot(from, ballot, slot, cx),
+            Message::PromiseSlot { ballot, slot, vote } => self.handle_promise_slot(from, ballot, slot, vote, cx),
+            Message::Decided { slot, id } => self.handle_decided(from, slot, id, cx),
+            Message::Heartbeat { progress } => self.handle_heartbeat(from, progress, cx),
+            Message::CatchUp(learn) => self.handle_catch_up(from, learn, cx),
+            Message::ReadRequest { id } => self.handle_read_request(from, id, cx),
+            Message::ReadResponse { id, known } => self.handle_read_response(from, id, known, cx),
+            Message::TimeoutNow { ballot } => self.handle_timeout_now(from, ballot, cx),
+            Message::DiskProbe { ballot } => self.handle_disk_probe(from, ballot),
         }
     }
 
-    /// Whether the message's ballot has the right owner and kind, this replica can handle the slot, and the value may travel in that kind
-    /// of round.
-    fn makes_sense(&self, from: ReplicaId, message: &Message, cx: &Context<Self>) -> bool {
+    /// Whether the message's ballot has the right owner and kind, its slot is within range, and its value is allowed in that kind of round.
+    fn is_well_formed(&self, from: ReplicaId, message: &Message, cx: &Context<Self>) -> bool {
         let slot_ok = |slot: u64| slot < self.slots.decided().saturating_add(BACKLOG_MAX).min(NUMBERS_MAX);
-        let own = |ballot: &Ballot| is_main(*ballot) && ballot.owner == from;
+        let own = |ballot: &Ballot| is_main_ballot(*ballot) && ballot.owner == from;
         let known = |ballot: &Ballot| ballot.round < NUMBERS_MAX && cx.config.voters().contains(ballot.owner);
-        let mine = |ballot: &Ballot| ballot.owner == cx.config.me;
+        let proposal = |ballot: &Ballot| ballot.owner == cx.config.me;
         match message {
-            Message::Canvass { ballot } | Message::Lead { ballot, .. } | Message::TakeOver { ballot } => own(ballot),
+            Message::PreVote { ballot } | Message::Lead { ballot, .. } | Message::TimeoutNow { ballot } => own(ballot),
             Message::Prepare { ballot, from } => own(ballot) && *from < NUMBERS_MAX,
-            Message::Canvassed { ballot, round, .. } => mine(ballot) && *round < NUMBERS_MAX,
-            Message::Promised { ballot, from, below, to, slots } => {
-                let inside = |reported: &Reported| (*from..*to).contains(&reported.slot) && reported.slot < NUMBERS_MAX;
-                mine(ballot) && *below < NUMBERS_MAX && from < to && slots.is_sorted_by(|a, b| a.slot < b.slot) && slots.iter().all(inside)
+            Message::PreVoteResponse { ballot, round, .. } => proposal(ballot) && *round < NUMBERS_MAX,
+            Message::Promise { ballot, from, below, to, slots } => {
+                let inside = |reported: &SlotReport| (*from..*to).contains(&reported.slot) && reported.slot < NUMBERS_MAX;
+                proposal(ballot)
+                    && *below < NUMBERS_MAX
+                    && from < to
+                    && slots.is_sorted_by(|a, b| a.slot < b.slot)
+                    && slots.iter().all(inside)
             }
-            Message::Followed { ballot, .. } | Message::Echo { ballot } => mine(ballot),
-            Message::Refused { ballot } | Message::Voted { ballot, .. } => known(ballot),
+            Message::LeadResponse { ballot, .. } | Message::DiskProbe { ballot } => proposal(ballot),
+            Message::Nack { ballot } | Message::Accepted { ballot, .. } => known(ballot),
             Message::Propose { ballot, fast, slot, value } => {
-                is_main(*ballot)
+                is_main_ballot(*ballot)
                     && known(ballot)
-                    && self.may_be_fast
+                    && self.fast_rounds_enabled
                     && fast <= slot
                     && slot_ok(*slot)
                     && value.id().is_some()
-                    && !value.is_seal()
+                    && !value.is_reconfig()
             }
             Message::Accept { ballot, slot, .. } => known(ballot) && ballot.round > 1 && ballot.owner == from && slot_ok(*slot),
-            Message::Finish { ballot, slot } => known(ballot) && is_finishing(*ballot) && ballot.owner == from && slot_ok(*slot),
-            Message::Joined { ballot, vote, .. } => mine(ballot) && vote.as_ref().is_none_or(|vote| vote.ballot <= *ballot),
+            Message::PrepareSlot { ballot, slot } => known(ballot) && is_recovery_ballot(*ballot) && ballot.owner == from && slot_ok(*slot),
+            Message::PromiseSlot { ballot, vote, .. } => proposal(ballot) && vote.as_ref().is_none_or(|vote| vote.ballot <= *ballot),
             Message::Decided { slot, .. } => slot_ok(*slot),
-            Message::Beat { .. } | Message::Learn(_) | Message::Query { .. } | Message::Known { .. } => true,
+            Message::Heartbeat { .. } | Message::CatchUp(_) | Message::ReadRequest { .. } | Message::ReadResponse { .. } => true,
         }
     }
 
-    /// The coordinator, if this replica promised another one that may be alive.
+    /// The coordinator, if this replica has promised a peer that may be alive.
     fn coordinator(&self) -> Option<ReplicaId> {
         let owner = Some(self.promised.owner).filter(|&owner| owner != self.me && !self.peers.is_down(owner));
         owner.filter(|_| matches!(self.role, Role::Follower))
     }
 
-    /// Whether, as far as is known, nobody coordinates: it would be this replica, which has stepped down.
-    fn is_orphan(&self) -> bool {
+    /// Whether there is no known coordinator, because this replica owns the promised ballot but has stepped down.
+    fn is_leaderless(&self) -> bool {
         matches!(self.role, Role::Follower) && self.promised.owner == self.me
     }
 }
 
-/// Whether a ballot is a coordinator's own, for all slots.
-fn is_main(ballot: Ballot) -> bool {
+/// Whether a ballot is a coordinator's main (even) ballot, which covers all slots.
+fn is_main_ballot(ballot: Ballot) -> bool {
     ballot.round > 0 && ballot.round.is_multiple_of(2) && ballot.round < NUMBERS_MAX
 }
 
-/// Whether a ballot finishes single slots of the one below it.
-fn is_finishing(ballot: Ballot) -> bool {
+/// Whether a ballot is a recovery (odd) ballot, which decides individual slots of the main ballot below it.
+fn is_recovery_ballot(ballot: Ballot) -> bool {
     ballot.round > 1 && !ballot.round.is_multiple_of(2) && ballot.round < NUMBERS_MAX
 }
 
-/// The ballot that finishes slots of `main`.
-fn finishing(main: Ballot) -> Ballot {
-    debug_assert!(is_main(main), "only a coordinator's own ballot has slots to finish");
+/// The recovery ballot of `main`.
+fn recovery_ballot(main: Ballot) -> Ballot {
+    debug_assert!(is_main_ballot(main), "only a main ballot has a recovery ballot");
     Ballot { round: main.round + 1, ..main }
 }
 
-/// The coordinator's own ballot to which this one belongs.
-fn main_of(ballot: Ballot) -> Ballot {
+/// The main ballot of the pair that `ballot` belongs to.
+fn main_ballot(ballot: Ballot) -> Ballot {
     Ballot { round: ballot.round & !1, ..ballot }
 }
 
-/// Whether rule O4 always finds at most one value (§3.1): any two fast quorums and any quorum of phase 1 must share a voter. For weights
-/// this cannot be checked, so no round is fast there.
-fn may_be_fast(quorums: &QuorumSystem) -> bool {
+/// Whether rule O4 always finds at most one value (§3.1): any two fast quorums and any phase 1 quorum must share a voter. This cannot be
+/// checked for weighted quorums, so they never use fast rounds.
+fn supports_fast_rounds(quorums: &QuorumSystem) -> bool {
     use concur_core::{Phase, QuorumRule};
     let voters = quorums.voters.len();
     let (prepare, fast) = (quorums.size(Phase::Prepare), quorums.size(Phase::Fast));

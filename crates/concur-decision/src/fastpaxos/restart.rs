@@ -1,42 +1,42 @@
-//! Restart: recovery from records, installed snapshots, what a checkpoint keeps, and truncation.
+//! Restart: replaying records, installed snapshots, checkpoints and compaction.
 
-use super::elect::{draw, election_ticks};
+use super::election::{election_ticks, random_duration};
 use super::messages::{Record, Timer};
 use super::state::{FastPaxos, Role};
-use super::{NUMBERS_MAX, RESTARTED, finishing, is_main, may_be_fast};
-use crate::slots::{Peers, Reads, Slot, Slots};
+use super::{NUMBERS_MAX, RESTARTED, is_main_ballot, recovery_ballot, supports_fast_rounds};
+use crate::slots::{PeerTracker, QuorumReads, Slot, Slots};
 use concur_core::{Ballot, Boot, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, Value};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl FastPaxos {
-    /// Starts from the records. The replica resumes neither its ballot, which was durable before anyone heard of it, nor a proposal. A fast
-    /// round in which it voted goes on.
+    /// Rebuilds the replica from its records. It resumes neither its proposals nor its ballot, which was durable before it was sent. A fast
+    /// round in which it voted continues.
     pub(super) fn start(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
         if let Some((a, b)) = cx.config.quorums.disjoint(Phase::Prepare, Phase::Accept) {
             return Err(Corrupt::new(format!("the quorums {a:?} (phase 1) and {b:?} (phase 2) share no voter")));
         }
         let mut this = Self {
             me: cx.config.me,
-            place: cx.config.index(),
-            may_be_fast: may_be_fast(&cx.config.quorums),
+            voter_index: cx.config.index(),
+            fast_rounds_enabled: supports_fast_rounds(&cx.config.quorums),
             promised: Ballot::default(),
             fast: None,
-            round: 0,
+            highest_round: 0,
             slots: Slots::default(),
-            peers: Peers::new(cx.config.others()),
+            peers: PeerTracker::new(cx.config.others()),
             floor: 0,
-            floors: BTreeMap::new(),
+            peer_floors: BTreeMap::new(),
             role: Role::Follower,
-            mine: BTreeMap::new(),
-            places: BTreeMap::new(),
-            reads: Reads::default(),
-            heard: cx.now,
-            stalled: None,
-            wanting: false,
-            relapses: 0,
-            asked: false,
+            proposals: BTreeMap::new(),
+            proposal_slots: BTreeMap::new(),
+            reads: QuorumReads::default(),
+            last_contact: cx.now,
+            election_wait: None,
+            wants_coordinator: false,
+            fallbacks: 0,
+            catch_up_requested: false,
             ticking: false,
             leaving: false,
         };
@@ -44,75 +44,75 @@ impl FastPaxos {
         for record in boot.records {
             this.replay(record)?;
         }
-        let executed = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
+        let applied = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => 0,
             Ordering::Equal => boot.mark.frontier.below(LaneId(0)),
             Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
-        this.slots.cover(executed);
-        this.decide_again(executed, cx);
-        if this.place.is_some() {
+        this.slots.mark_applied(applied);
+        this.redeliver_decisions(applied, cx);
+        if this.voter_index.is_some() {
             if empty {
-                this.enter(boot.fresh && executed == 0, cx);
+                this.enter_epoch(boot.fresh && applied == 0, cx);
             } else if this.promised.owner == this.me {
                 cx.note(RESTARTED, None);
             }
-            this.settle_in(cx);
+            this.schedule_first_tick(cx);
         }
         Ok(this)
     }
 
-    /// Enters an epoch with the promise given to its first ballot, which needs no phase 1, and is open to all from the first slot on if
-    /// rounds may be fast. Its owner coordinates it only if no earlier run can have done so.
-    fn enter(&mut self, fresh: bool, cx: &mut Context<Self>) {
+    /// Enters an epoch by promising its first ballot, which needs no phase 1 and is fast from slot 0 if the quorums allow. The ballot's
+    /// owner coordinates it only if it cannot have done so before a restart.
+    fn enter_epoch(&mut self, fresh: bool, cx: &mut Context<Self>) {
         let Some(owner) = cx.config.voters().iter().next() else { return };
-        let ticket = self.promise(Ballot { round: 2, owner }, self.may_be_fast.then_some(0), cx);
+        let ticket = self.promise(Ballot { round: 2, owner }, self.fast_rounds_enabled.then_some(0), cx);
         if owner == self.me && fresh {
-            self.lead_first(ticket, cx);
+            self.become_initial_coordinator(ticket, cx);
         }
     }
 
-    fn decide_again(&mut self, executed: u64, cx: &mut Context<Self>) {
-        for (slot, kept) in self.slots.iter_from(executed) {
+    fn redeliver_decisions(&mut self, applied: u64, cx: &mut Context<Self>) {
+        for (slot, kept) in self.slots.iter_from(applied) {
             if let Slot::Decided(value) = kept {
                 cx.decide(Instance::slot(slot), Value::clone(value), ());
             }
         }
     }
 
-    /// The first tick comes soon, and at another time on each replica, so that a missing coordinator is replaced soon.
-    fn settle_in(&mut self, cx: &mut Context<Self>) {
+    /// Schedules an early first tick, staggered across replicas, so that a missing coordinator is replaced quickly.
+    fn schedule_first_tick(&mut self, cx: &mut Context<Self>) {
         self.ticking = true;
-        let turn = u32::try_from(self.place.unwrap_or(0)).unwrap_or(0);
-        let soon = cx.config.heartbeat / 4 * turn + draw(cx, cx.config.heartbeat / 4);
-        cx.arm(Timer::Tick, soon);
+        let position = u32::try_from(self.voter_index.unwrap_or(0)).unwrap_or(0);
+        let delay = cx.config.heartbeat / 4 * position + random_duration(cx, cx.config.heartbeat / 4);
+        cx.arm(Timer::Tick, delay);
     }
 
     fn replay(&mut self, record: Record) -> Result<(), Corrupt> {
         match record {
             Record::Promised { ballot, fast } => {
-                let sane =
-                    is_main(ballot) && (ballot > self.promised || (ballot == self.promised && self.fast.is_none_or(|k| fast == Some(k))));
-                // The checkpoint of a replica without any promise has such a record.
-                if !sane && ballot != Ballot::default() {
+                let valid = is_main_ballot(ballot)
+                    && (ballot > self.promised || (ballot == self.promised && self.fast.is_none_or(|k| fast == Some(k))));
+                // The checkpoint of a replica that has made no promise contains the default ballot.
+                if !valid && ballot != Ballot::default() {
                     return Err(Corrupt::new(format!("{ballot:?} was promised after {:?}", self.promised)));
                 }
                 (self.promised, self.fast) = (ballot, fast);
             }
-            Record::Voted { slot, ballot, fast, value } => return self.replay_vote(slot, ballot, fast, value),
-            Record::Joined { slot, ballot } => {
-                if slot >= NUMBERS_MAX || ballot.round >= NUMBERS_MAX || ballot < self.slots.joined(slot) {
-                    return Err(Corrupt::new(format!("{ballot:?} was joined for slot {slot} after {:?}", self.slots.joined(slot))));
+            Record::Accepted { slot, ballot, fast, value } => return self.replay_vote(slot, ballot, fast, value),
+            Record::SlotPromised { slot, ballot } => {
+                if slot >= NUMBERS_MAX || ballot.round >= NUMBERS_MAX || ballot < self.slots.promised(slot) {
+                    return Err(Corrupt::new(format!("{ballot:?} was promised for slot {slot} after {:?}", self.slots.promised(slot))));
                 }
                 if !self.slots.is_decided(slot) {
-                    self.slots.join(slot, ballot);
+                    self.slots.promise(slot, ballot);
                 }
             }
             Record::Base { below } => {
-                self.slots.cover(below);
+                self.slots.mark_applied(below);
             }
-            Record::Slot { slot, kept } => {
-                if slot >= NUMBERS_MAX || !self.slots.restore(slot, kept) {
+            Record::Slot { slot, state } => {
+                if slot >= NUMBERS_MAX || !self.slots.restore(slot, state) {
                     return Err(Corrupt::new(format!("the record of slot {slot} contradicts itself")));
                 }
             }
@@ -121,58 +121,58 @@ impl FastPaxos {
     }
 
     fn replay_vote(&mut self, slot: u64, ballot: Ballot, fast: bool, value: Value) -> Result<(), Corrupt> {
-        let sound = slot < NUMBERS_MAX && ballot.round > 1 && ballot.round < NUMBERS_MAX && (!fast || is_main(ballot));
-        if !sound || ballot < self.slots.joined(slot) {
-            return Err(Corrupt::new(format!("a vote in slot {slot} at {ballot:?} after {:?}", self.slots.joined(slot))));
+        let valid = slot < NUMBERS_MAX && ballot.round > 1 && ballot.round < NUMBERS_MAX && (!fast || is_main_ballot(ballot));
+        if !valid || ballot < self.slots.promised(slot) {
+            return Err(Corrupt::new(format!("a vote in slot {slot} at {ballot:?} after {:?}", self.slots.promised(slot))));
         }
         if !self.slots.is_decided(slot) {
             self.slots.accept(slot, ballot, Arc::new(value));
             if fast {
-                self.slots.join(slot, finishing(ballot));
+                self.slots.promise(slot, recovery_ballot(ballot));
             }
         }
         Ok(())
     }
 
-    /// The records that still matter.
+    /// The records of a checkpoint.
     pub(super) fn records(&self) -> Vec<Record> {
         let mut records = vec![Record::Promised { ballot: self.promised, fast: self.fast }, Record::Base { below: self.slots.base() }];
-        records.extend(self.slots.records().map(|(slot, kept)| Record::Slot { slot, kept }));
+        records.extend(self.slots.records().map(|(slot, state)| Record::Slot { slot, state }));
         records
     }
 
-    /// A snapshot from a peer is installed and durable.
-    pub(super) fn installed(&mut self, mark: &Mark<()>, cx: &mut Context<Self>) {
+    /// Handles a peer's snapshot that is now installed and durable.
+    pub(super) fn handle_snapshot_installed(&mut self, mark: &Mark<()>, cx: &mut Context<Self>) {
         let below = mark.frontier.below(LaneId(0));
-        if mark.frontier.epoch != cx.config.epoch || !self.slots.cover(below) {
+        if mark.frontier.epoch != cx.config.epoch || !self.slots.mark_applied(below) {
             return;
         }
-        if let Role::Leading(leading) = &mut self.role {
-            leading.tallies = leading.tallies.split_off(&below);
+        if let Role::Leading(coordinator) = &mut self.role {
+            coordinator.tallies = coordinator.tallies.split_off(&below);
         }
-        self.give_up_below(below, cx);
+        self.fail_proposals_below(below, cx);
     }
 
-    /// Everything below the frontier is applied durably here.
+    /// Raises the compaction floor: everything below `frontier` is durably applied locally.
     pub(super) fn raise_floor(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
         let floor = match frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => return,
             Ordering::Equal => frontier.below(LaneId(0)),
-            // The epoch is over, so nobody is waited for.
-            Ordering::Greater => return self.slots.forget(self.slots.decided(), cx.config.retained_bytes_max),
+            // The epoch has ended, so compaction waits for no peer.
+            Ordering::Greater => return self.slots.compact(self.slots.decided(), cx.config.retained_bytes_max),
         };
         self.floor = self.floor.max(floor);
-        self.forget(cx);
+        self.compact(cx);
     }
 
-    /// Truncates what this replica has applied durably. What some voter still lacks is kept up to the bytes allowed, and what a live voter
-    /// lacks up to four times as much, or one message.
-    pub(super) fn forget(&mut self, cx: &Context<Self>) {
+    /// Compacts durably applied slots. Slots that some voter lacks are retained up to `retained_bytes_max`; slots that a live voter lacks,
+    /// up to four times that limit or one message.
+    pub(super) fn compact(&mut self, cx: &Context<Self>) {
         let ticks = election_ticks(cx);
-        let all = cx.config.others().iter().map(|id| self.floors.get(&id).copied().unwrap_or(0)).min().unwrap_or(u64::MAX);
-        let living = self.peers.known_to_all(|id| self.peers.lives(id, ticks));
-        let most = cx.config.retained_bytes_max;
-        let held = most.saturating_mul(4).max(cx.config.message_bytes_max);
-        self.slots.forget_but(self.floor, most, [all, living], held);
+        let applied_by_all = cx.config.others().iter().map(|id| self.peer_floors.get(&id).copied().unwrap_or(0)).min().unwrap_or(u64::MAX);
+        let live = self.peers.min_decided(|id| self.peers.is_alive(id, ticks));
+        let limit = cx.config.retained_bytes_max;
+        let live_bytes_max = limit.saturating_mul(4).max(cx.config.message_bytes_max);
+        self.slots.compact_retaining(self.floor, limit, [applied_by_all, live], live_bytes_max);
     }
 }

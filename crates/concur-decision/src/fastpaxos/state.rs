@@ -1,52 +1,52 @@
 //! The state of one Fast Paxos replica.
 
-use super::choose::Cast;
-use crate::slots::{Peers, Reads, Slots};
+use super::value_selection::VoteId;
+use crate::slots::{PeerTracker, QuorumReads, Slots};
 use concur_core::{Ballot, BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One replica's vote in Fast Paxos.
+/// A Fast Paxos voter in one epoch.
 ///
-/// Assertions in this folder check that the promised ballot never falls; that a ballot becomes fast once, and is classic or fast for a
-/// slot, not both; that a coordinator proposes one value for each slot and ballot; that a fast round carries no reconfiguration entry; and
-/// that rule O4 finds at most one value.
+/// Assertions in this module check that the promised ballot never decreases; that a ballot becomes fast at most once, and is never both
+/// classic and fast for a slot; that a coordinator proposes one value per slot and ballot; that a fast round carries no reconfiguration
+/// entry; and that rule O4 finds at most one value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct FastPaxos {
     pub(super) me: ReplicaId,
-    /// Its position among the voters. An observer has none.
-    pub(super) place: Option<usize>,
-    /// Whether any round may be fast: two fast quorums and one of phase 1 always share a voter.
-    pub(super) may_be_fast: bool,
+    /// This replica's position among the voters; `None` for an observer.
+    pub(super) voter_index: Option<usize>,
+    /// Whether rounds may be fast, which requires that two fast quorums and a phase 1 quorum always share a voter.
+    pub(super) fast_rounds_enabled: bool,
     /// The ballot promised for every slot; its round is even.
     pub(super) promised: Ballot,
-    /// From which slot on that ballot is known to be fast.
+    /// The first fast slot of that ballot, if known.
     pub(super) fast: Option<u64>,
-    /// The highest round that it has heard of.
-    pub(super) round: u64,
-    /// Its votes and decisions. A ballot joined for a single slot lies above `promised`.
+    /// The highest round seen in any message.
+    pub(super) highest_round: u64,
+    /// The votes and decisions. A promise for a single slot is above `promised`.
     pub(super) slots: Slots,
-    pub(super) peers: Peers,
-    /// Every slot below is applied durably here; the same for the others, as far as they told.
+    pub(super) peers: PeerTracker,
+    /// Every slot below is durably applied locally. `peer_floors` holds the same for each peer, as last reported.
     pub(super) floor: u64,
-    pub(super) floors: BTreeMap<ReplicaId, u64>,
+    pub(super) peer_floors: BTreeMap<ReplicaId, u64>,
     pub(super) role: Role,
-    /// The undecided values submitted here.
-    pub(super) mine: BTreeMap<BatchId, Mine>,
-    /// The slots in which they are proposed.
-    pub(super) places: BTreeMap<u64, BatchId>,
-    pub(super) reads: Reads,
-    /// When the owner of `promised` was last heard.
-    pub(super) heard: Time,
-    /// Since when something waits for a coordinator, and how long it may wait.
-    pub(super) stalled: Option<(Time, Duration)>,
-    /// A value was refused that a coordinator could take up.
-    pub(super) wanting: bool,
-    /// How often the fast round was closed lately because of collisions.
-    pub(super) relapses: u32,
-    /// Whether it has asked for decisions since the last tick.
-    pub(super) asked: bool,
+    /// The undecided values submitted to this replica.
+    pub(super) proposals: BTreeMap<BatchId, LocalProposal>,
+    /// The ids of those values, by slot.
+    pub(super) proposal_slots: BTreeMap<u64, BatchId>,
+    pub(super) reads: QuorumReads,
+    /// The time of the last message from the owner of `promised`.
+    pub(super) last_contact: Time,
+    /// When the wait for a coordinator began, and its timeout.
+    pub(super) election_wait: Option<(Time, Duration)>,
+    /// Whether a value was rejected for lack of a coordinator.
+    pub(super) wants_coordinator: bool,
+    /// The number of recent fallbacks caused by collisions.
+    pub(super) fallbacks: u32,
+    /// Whether a catch-up request was sent since the last tick.
+    pub(super) catch_up_requested: bool,
     pub(super) ticking: bool,
     pub(super) leaving: bool,
 }
@@ -61,9 +61,9 @@ pub(super) enum Role {
 }
 
 impl Role {
-    pub(super) fn name(&self, votes: bool) -> &'static str {
+    pub(super) fn name(&self, is_voter: bool) -> &'static str {
         match self {
-            _ if !votes => "observer",
+            _ if !is_voter => "observer",
             Self::Follower => "replica",
             Self::Candidate(_) | Self::Preparing(_) => "candidate",
             Self::Leading(_) => "coordinator",
@@ -71,139 +71,138 @@ impl Role {
     }
 }
 
-/// Asks voters whether they would promise its ballot.
+/// A replica in the pre-vote phase.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Candidate {
-    /// The ballot.
     pub(super) ballot: Ballot,
-    /// The voters that would promise it.
+    /// The voters that granted the pre-vote.
     pub(super) granted: ReplicaSet,
     pub(super) since: Time,
 }
 
-/// Coordinates a ballot.
+/// The state of a replica that coordinates a ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Leading {
-    /// The record of its own promise. Every message at its ballot may leave once this record is durable: a later run, which does not know
-    /// what this one said, uses a higher ballot.
+    /// The ticket of the coordinator's own promise. Messages at its ballot may be sent once that record is durable, because after a restart
+    /// the replica uses a higher ballot.
     pub(super) ticket: Ticket,
-    /// Every slot below was decided when it was elected, even if it does not know the decisions.
+    /// Every slot below was decided before the election, even if the coordinator does not know the decisions.
     pub(super) first: u64,
-    /// The first slot that it has not used at its ballot, while the ballot is classic.
+    /// The first slot not yet used at this ballot, while the ballot is classic.
     pub(super) next: u64,
-    /// From which slot on the ballot is fast.
+    /// The first fast slot of the ballot.
     pub(super) fast: Option<u64>,
-    /// The undecided slots that it works on.
+    /// The undecided slots being coordinated.
     pub(super) tallies: BTreeMap<u64, Tally>,
-    /// The fast slots that wait for votes: those since the last `Timer::Patience`, and those from before it.
-    pub(super) young: Vec<u64>,
-    pub(super) old: Vec<u64>,
-    /// The voters that durably know how slots are used at its ballot.
-    pub(super) followed: ReplicaSet,
-    /// For how many ticks its own disk has not answered.
-    pub(super) unheard: u32,
-    /// For how many ticks it has learned nothing of what it lacks below `first`, and how much it knew before.
-    pub(super) unlearned: u32,
-    pub(super) learned: u64,
-    pub(super) disputes: Disputes,
-    /// For how many further ticks its rounds stay classic.
-    pub(super) calm: u32,
+    /// Fast slots waiting for votes that were added since the last `Timer::FastQuorum`; the next field holds the older ones.
+    pub(super) awaiting_votes_new: Vec<u64>,
+    pub(super) awaiting_votes_old: Vec<u64>,
+    /// The voters that have durably recorded the ballot and its first fast slot.
+    pub(super) acknowledged: ReplicaSet,
+    /// Ticks since the last disk probe completed.
+    pub(super) disk_stall_ticks: u32,
+    /// Ticks without progress on the missing decisions below `first`.
+    pub(super) catch_up_stall_ticks: u32,
+    pub(super) decided_at_last_tick: u64,
+    pub(super) contention: Contention,
+    /// The remaining ticks for which rounds stay classic.
+    pub(super) hold_down_ticks: u32,
 }
 
 impl Leading {
-    /// The start of a ballot.
-    pub(super) fn new(ticket: Ticket, first: u64, next: u64, calm: u32) -> Self {
+    /// The state at the start of a ballot.
+    pub(super) fn new(ticket: Ticket, first: u64, next: u64, hold_down_ticks: u32) -> Self {
         Self {
             ticket,
             first,
             next,
             fast: None,
             tallies: BTreeMap::new(),
-            young: Vec::new(),
-            old: Vec::new(),
-            followed: ReplicaSet::EMPTY,
-            unheard: 0,
-            unlearned: 0,
-            learned: 0,
-            disputes: Disputes::default(),
-            calm,
+            awaiting_votes_new: Vec::new(),
+            awaiting_votes_old: Vec::new(),
+            acknowledged: ReplicaSet::EMPTY,
+            disk_stall_ticks: 0,
+            catch_up_stall_ticks: 0,
+            decided_at_last_tick: 0,
+            contention: Contention::default(),
+            hold_down_ticks,
         }
     }
 }
 
-/// The weight of a disputed slot; any other weighs 1.
-pub(super) const DISPUTE_WEIGHS: u32 = 4;
+/// The score added for a contended slot. Each decided slot subtracts 1.
+pub(super) const CONTENTION_PENALTY: u32 = 4;
 
-/// How often slots of the fast round were disputed of late: several values had votes there, or votes were missing. One value may win all of
-/// these slots by a fast quorum, and the others lose them again and again.
+/// Measures how often recent fast slots were contended, meaning that several values had votes or votes were missing. One value may win all
+/// such slots with a fast quorum while the other values lose repeatedly.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub(super) struct Disputes {
-    pub(super) weight: u32,
-    /// How many slots have been decided since the last one.
-    pub(super) calm_decisions: u32,
+pub(super) struct Contention {
+    pub(super) score: u32,
+    /// The number of slots decided since the last contended one.
+    pub(super) uncontended_streak: u32,
 }
 
-impl Disputes {
-    pub(super) fn add(&mut self) {
-        self.weight = (self.weight + DISPUTE_WEIGHS).min(8 * DISPUTE_WEIGHS);
-        self.calm_decisions = 0;
+impl Contention {
+    pub(super) fn record_contended_slot(&mut self) {
+        self.score = (self.score + CONTENTION_PENALTY).min(8 * CONTENTION_PENALTY);
+        self.uncontended_streak = 0;
     }
 }
 
-/// Asks for promises (phase 1).
+/// The state of a replica in phase 1.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Preparing {
-    /// The record of its own promise.
+    /// The ticket of this replica's own promise.
     pub(super) ticket: Ticket,
-    /// For how many ticks its rounds will stay classic, if it closes its own fast round.
-    pub(super) closing: Option<u32>,
-    /// For each voter that answered, the next slot to ask for.
-    pub(super) asked: BTreeMap<ReplicaId, u64>,
-    /// The first slot asked for.
+    /// How long rounds will stay classic, if the replica is closing its own fast round.
+    pub(super) hold_down_ticks: Option<u32>,
+    /// For each voter that responded, the next slot to request.
+    pub(super) next_slot: BTreeMap<ReplicaId, u64>,
+    /// The first requested slot.
     pub(super) from: u64,
-    /// The voters that have reported everything.
+    /// The voters whose reports are complete.
     pub(super) complete: ReplicaSet,
-    /// For each voter that answered, below which slot it knows every decision; it reports nothing there.
+    /// For each voter that responded, the end of its decided prefix, for which it reports nothing.
     pub(super) below: BTreeMap<ReplicaId, u64>,
-    /// The last votes, and one more than the last slot that has a vote or a decision.
+    /// The last votes by slot and voter. `end` is one past the last slot with a vote or a decision.
     pub(super) votes: BTreeMap<u64, BTreeMap<ReplicaId, (Ballot, Arc<Value>)>>,
     pub(super) end: u64,
-    /// When phase 1 began, or the last new report came.
-    pub(super) progressed: Time,
+    /// When phase 1 began or the last new report arrived.
+    pub(super) last_progress: Time,
 }
 
 impl Preparing {
-    /// Every slot below is decided, and some voter that reported everything left it out.
+    /// The longest decided prefix omitted by a voter whose report is complete.
     pub(super) fn below(&self) -> u64 {
         self.complete.iter().filter_map(|id| self.below.get(&id)).copied().max().unwrap_or(0)
     }
 
     /// The votes in a slot, with the ids of their values.
-    pub(super) fn casts(&self, slot: u64) -> BTreeMap<ReplicaId, Cast> {
-        let votes = self.votes.get(&slot).into_iter().flatten();
-        votes.map(|(&voter, (ballot, value))| (voter, (*ballot, value.id()))).collect()
+    pub(super) fn vote_ids(&self, slot: u64) -> BTreeMap<ReplicaId, VoteId> {
+        let is_voter = self.votes.get(&slot).into_iter().flatten();
+        is_voter.map(|(&voter, (ballot, value))| (voter, (*ballot, value.id()))).collect()
     }
 }
 
-/// An undecided value submitted here.
+/// An undecided value submitted to this replica.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Mine {
+pub(super) struct LocalProposal {
     pub(super) value: Arc<Value>,
-    /// Its slot; `None` while a coordinator prepares.
+    /// Its slot; `None` while this replica is in phase 1.
     pub(super) slot: Option<u64>,
     /// The fast ballot at which it is proposed; `None` if this replica assigned the slot as coordinator.
     pub(super) ballot: Option<Ballot>,
-    /// The voters that voted for it there.
+    /// The voters that accepted it in that slot.
     pub(super) voted: ReplicaSet,
     pub(super) ticks: u32,
 }
 
-/// One undecided slot.
+/// The coordinator's tally for one undecided slot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Tally {
-    /// The voters that voted in the fast round or joined the next one, with their last vote.
-    pub(super) reports: BTreeMap<ReplicaId, Option<Cast>>,
-    /// The values seen for it.
+    /// The voters that voted in the fast round or promised the recovery round, with their last vote.
+    pub(super) reports: BTreeMap<ReplicaId, Option<VoteId>>,
+    /// The values proposed for the slot.
     pub(super) values: BTreeMap<BatchId, Arc<Value>>,
     pub(super) stage: Stage,
     pub(super) ticks: u32,
@@ -213,18 +212,18 @@ pub(super) struct Tally {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) enum Stage {
-    /// Waits for votes of the fast round.
+    /// Waiting for fast-round votes.
     #[default]
-    Votes,
-    /// Asks the voters that have not voted.
-    Asking,
-    /// Has put a value to the vote.
+    FastVotes,
+    /// Running phase 1 for the voters that have not voted.
+    Prepare,
+    /// Running phase 2 for a value.
     Accept { ballot: Ballot, value: Arc<Value>, votes: ReplicaSet },
 }
 
 impl Tally {
     /// The voters with this vote.
-    pub(super) fn voters(&self, cast: Cast) -> ReplicaSet {
-        self.reports.iter().filter(|(_, report)| **report == Some(cast)).map(|(&voter, _)| voter).collect()
+    pub(super) fn voters(&self, vote_id: VoteId) -> ReplicaSet {
+        self.reports.iter().filter(|(_, report)| **report == Some(vote_id)).map(|(&voter, _)| voter).collect()
     }
 }

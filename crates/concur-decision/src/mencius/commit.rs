@@ -1,100 +1,100 @@
-//! Commit: a slot is decided once a quorum has voted, or its owner has skipped it. Everyone is told, and the replica hands the decision to
+//! Commit: a slot is decided once a quorum has accepted its value or its owner has skipped it. The decision is broadcast and delivered to
 //! execution.
 
-use super::{LEARNED, Mencius, Message, OWN_LOST, Span, Stretch};
+use super::{LEARNED, Mencius, Message, OWN_LOST, SlotRange, SlotValues};
 use crate::slots::Slot;
 use concur_core::{Context, Instance, Phase, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
-/// How many slots one answer covers at most.
-const TOLD_MAX: u64 = 4096;
+/// The maximum number of slots in one response.
+const RESPONSE_SLOTS_MAX: u64 = 4096;
 
 impl Mencius {
-    /// A voter has voted for this replica's proposal, and names the slots of its own that it skipped.
-    pub(super) fn accepted(&mut self, from: ReplicaId, slot: u64, skipped: &[Span], cx: &mut Context<Self>) {
+    /// Counts a vote for this replica's proposal, and learns the slots that the voter skipped.
+    pub(super) fn handle_accepted(&mut self, from: ReplicaId, slot: u64, skipped: &[SlotRange], cx: &mut Context<Self>) {
         self.learn_skips(from, skipped, cx);
-        let Some(lead) = self.leads.get_mut(&slot) else { return };
-        lead.ticks = 0;
-        lead.oks.insert(from);
-        if !cx.config.quorums.is_quorum(Phase::Accept, lead.oks) {
+        let Some(proposal) = self.proposals.get_mut(&slot) else { return };
+        proposal.ticks = 0;
+        proposal.oks.insert(from);
+        if !cx.config.quorums.is_quorum(Phase::Accept, proposal.oks) {
             return;
         }
-        // Votes at ballot zero count even if this replica has joined a higher ballot since: the quorum of that ballot includes one of these
-        // voters, so its owner proposes the same value.
-        let value = Arc::clone(&lead.value);
+        // Votes at ballot zero count even if this replica has since promised a higher ballot: that ballot's quorum includes one of these
+        // voters, so the revoker proposes the same value.
+        let value = Arc::clone(&proposal.value);
         // A quorum holds the value durably, so it stays decided whatever this replica loses in a crash.
         cx.send_after(Ticket(0), cx.config.others(), Message::Commit { slot });
-        self.settle(slot, &value, cx);
+        self.decide_slot(slot, &value, cx);
     }
 
-    /// An owner's proposal is decided. If this replica has voted in the slot, its vote is for that value: a vote at a higher ballot
-    /// followed a phase 1 that found the value. A replica without a vote asks.
-    pub(super) fn told_decided(&mut self, from: ReplicaId, slot: u64, cx: &mut Context<Self>) {
-        if slot >= self.reach() || self.slots.is_decided(slot) {
+    /// Learns that an owner's proposal is decided. Any local vote in the slot is for that value, because a vote at a higher ballot followed
+    /// a phase 1 that found it. A replica without a vote requests the value.
+    pub(super) fn handle_commit(&mut self, from: ReplicaId, slot: u64, cx: &mut Context<Self>) {
+        if slot >= self.window_end() || self.slots.is_decided(slot) {
             return;
         }
-        self.hear_of(slot + 1, cx);
+        self.observe_used(slot + 1, cx);
         match self.slots.vote(slot).map(|(_, value)| Arc::clone(value)) {
-            Some(value) => drop(self.settle(slot, &value, cx)),
+            Some(value) => drop(self.decide_slot(slot, &value, cx)),
             None => {
-                let span = Span { from: slot, end: slot + 1 };
-                cx.send_after(Ticket(0), ReplicaSet::one(from), Message::Want { owner: from, span }); // A question promises nothing.
+                let span = SlotRange { from: slot, end: slot + 1 };
+                cx.send_after(Ticket(0), ReplicaSet::one(from), Message::SlotRequest { owner: from, span }); // A request makes no promise.
             }
         }
     }
 
-    /// A peer tells these decisions.
-    pub(super) fn told(&mut self, from: ReplicaId, stretch: &Stretch, cx: &mut Context<Self>) {
-        if from == stretch.owner {
-            self.learn_skips(from, &stretch.noops, cx);
+    /// Learns the decisions sent by a peer.
+    pub(super) fn handle_decisions(&mut self, from: ReplicaId, slot_values: &SlotValues, cx: &mut Context<Self>) {
+        if from == slot_values.owner {
+            self.learn_skips(from, &slot_values.noops, cx);
         } else {
-            self.settle_all(stretch, cx);
+            self.decide_all(slot_values, cx);
         }
-        for (slot, value) in &stretch.values {
-            if self.settle(*slot, &Arc::new(value.clone()), cx) {
+        for (slot, value) in &slot_values.values {
+            if self.decide_slot(*slot, &Arc::new(value.clone()), cx) {
                 cx.note(LEARNED, Some(Instance::slot(*slot)));
             }
         }
     }
 
-    /// Settles every slot of a stretch.
-    pub(super) fn settle_all(&mut self, stretch: &Stretch, cx: &mut Context<Self>) {
-        for (slot, value) in self.expand(stretch) {
-            self.settle(slot, &value, cx);
+    /// Decides every slot in `slot_values`.
+    pub(super) fn decide_all(&mut self, slot_values: &SlotValues, cx: &mut Context<Self>) {
+        for (slot, value) in self.expand(slot_values) {
+            self.decide_slot(slot, &value, cx);
         }
     }
 
-    /// The value of each slot in a stretch that is not known to be decided.
-    pub(super) fn expand(&self, stretch: &Stretch) -> Vec<(u64, Arc<Value>)> {
-        let mut all = self.expand_from(stretch, self.slots.decided());
+    /// The slots in `slot_values` that are not known to be decided, with their values.
+    pub(super) fn expand(&self, slot_values: &SlotValues) -> Vec<(u64, Arc<Value>)> {
+        let mut all = self.expand_from(slot_values, self.slots.decided());
         all.retain(|(slot, _)| !self.slots.is_decided(*slot));
         all
     }
 
-    /// The value of each slot in a stretch, from a slot on.
-    pub(super) fn expand_from(&self, stretch: &Stretch, from: u64) -> Vec<(u64, Arc<Value>)> {
-        let (place, nothing) = (self.place_of(stretch.owner), Arc::new(Value::Noop));
-        let noops = stretch.noops.iter().flat_map(|span| self.each(place, Span { from: span.from.max(from), ..*span }));
-        let values = stretch.values.iter().map(|(slot, value)| (*slot, Arc::new(value.clone())));
-        let all = noops.map(|slot| (slot, Arc::clone(&nothing))).chain(values);
-        all.filter(|(slot, _)| (from..self.reach()).contains(slot)).collect()
+    /// The slots in `slot_values` starting at `from`, with their values.
+    pub(super) fn expand_from(&self, slot_values: &SlotValues, from: u64) -> Vec<(u64, Arc<Value>)> {
+        let (index, noop) = (self.index_of(slot_values.owner), Arc::new(Value::Noop));
+        let noops = slot_values.noops.iter().flat_map(|span| self.slots_of(index, SlotRange { from: span.from.max(from), ..*span }));
+        let values = slot_values.values.iter().map(|(slot, value)| (*slot, Arc::new(value.clone())));
+        let all = noops.map(|slot| (slot, Arc::clone(&noop))).chain(values);
+        all.filter(|(slot, _)| (from..self.window_end()).contains(slot)).collect()
     }
 
-    /// A slot is decided; true if that is new.
-    pub(super) fn settle(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) -> bool {
-        let new = slot < self.reach() && self.slots.decide(slot, Arc::clone(value));
+    /// Records a slot's decision. Returns true if it is new.
+    pub(super) fn decide_slot(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) -> bool {
+        let new = slot < self.window_end() && self.slots.decide(slot, Arc::clone(value));
         if new {
-            self.settled(slot, value, cx);
+            self.deliver_decision(slot, value, cx);
         }
         new
     }
 
-    /// Handles a new decision. Execution gets it if a slot from there on is used. If another value was proposed there, whoever waits for it
-    /// is told that it is lost.
-    pub(super) fn settled(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) {
-        let place = slot % self.stride();
-        if let Some(lead) = self.leads.remove(&slot)
-            && let Some(id) = lead.value.id()
+    /// Handles a new decision, and delivers it to execution if the slot is below `used`. A local proposal that lost the slot is rejected as
+    /// lost.
+    pub(super) fn deliver_decision(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) {
+        let index = slot % self.stride();
+        if let Some(proposal) = self.proposals.remove(&slot)
+            && let Some(id) = proposal.value.id()
         {
             self.proposed.remove(&id);
             if value.id() != Some(id) {
@@ -105,35 +105,35 @@ impl Mencius {
         if slot < self.used {
             cx.decide(Instance::slot(slot), Value::clone(value), ());
         }
-        self.give_up_against(place, slot, value, cx);
-        self.advance(place);
-        if Some(place) == self.place {
-            self.pass_taken();
+        self.abandon_if_contradicted(index, slot, value, cx);
+        self.advance_undecided(index);
+        if Some(index) == self.voter_index {
+            self.advance_next_free();
         }
         if !value.is_noop() {
-            self.hear_of(slot + 1, cx);
+            self.observe_used(slot + 1, cx);
         }
     }
 
-    /// Advances a position's first undecided slot.
-    pub(super) fn advance(&mut self, place: u64) {
-        let mut open = self.first_of(place, self.open[place as usize].max(self.slots.decided()));
+    /// Advances the first undecided slot of the owner at `index`.
+    pub(super) fn advance_undecided(&mut self, index: u64) {
+        let mut open = self.first_slot_of(index, self.first_undecided[index as usize].max(self.slots.decided()));
         while self.slots.is_decided(open) {
             open += self.stride();
         }
-        self.open[place as usize] = open;
+        self.first_undecided[index as usize] = open;
     }
 
-    /// Tells a peer the decisions of an owner's slots, as many as one message holds. A skip of this replica's own may not be durable yet,
-    /// so the message waits for the records.
-    pub(super) fn tell(&self, to: ReplicaId, owner: ReplicaId, span: Span, cx: &mut Context<Self>) {
+    /// Sends a peer as many decisions in an owner's slots as fit in one message. This replica's own skips may not be durable yet, so the
+    /// message waits for pending records.
+    pub(super) fn send_decisions(&self, to: ReplicaId, owner: ReplicaId, span: SlotRange, cx: &mut Context<Self>) {
         if span.from < self.slots.base() {
-            self.say_forgotten(to, cx);
+            self.send_compacted(to, cx);
         }
-        let (place, mut stretch, mut bytes) = (self.place_of(owner), Stretch::of(owner), 0);
+        let (index, mut slot_values, mut bytes) = (self.index_of(owner), SlotValues::new(owner), 0);
         let from = span.from.max(self.slots.base());
-        let end = span.end.min(from.saturating_add(TOLD_MAX.saturating_mul(self.stride())));
-        for slot in self.each(place, Span { from, end }) {
+        let end = span.end.min(from.saturating_add(RESPONSE_SLOTS_MAX.saturating_mul(self.stride())));
+        for slot in self.slots_of(index, SlotRange { from, end }) {
             let value = match self.slots.get(slot) {
                 Some(Slot::Decided(value)) => value,
                 // A skip that is not durable yet.
@@ -141,13 +141,13 @@ impl Mencius {
                 _ => continue,
             };
             bytes += if value.is_noop() { 0 } else { value.size_bytes() };
-            if bytes > cx.config.message_bytes_max && !stretch.values.is_empty() {
+            if bytes > cx.config.message_bytes_max && !slot_values.values.is_empty() {
                 break;
             }
-            stretch.push(slot, value, self.stride());
+            slot_values.push(slot, value, self.stride());
         }
-        if !stretch.is_empty() {
-            cx.send(ReplicaSet::one(to), Message::Settled { stretch });
+        if !slot_values.is_empty() {
+            cx.send(ReplicaSet::one(to), Message::Decisions { slot_values });
         }
     }
 }

@@ -1,36 +1,36 @@
 //! Mencius's messages, records and timers.
 
-use crate::slots::{Kept, Learn};
+use crate::slots::{CatchUp, StoredSlot};
 use concur_core::{Ballot, ReadId, ReplicaId, Urgent, Value, wire_enum, wire_struct};
 
 /// The slots of one owner within a range of numbers: every n-th one, for n voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Span {
+pub struct SlotRange {
     /// The first number.
     pub from: u64,
     /// One more than the last number.
     pub end: u64,
 }
 
-/// What is proposed, voted for or decided in some slots of one owner.
+/// The proposed, accepted or decided values of some of one owner's slots.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Stretch {
+pub struct SlotValues {
     /// The owner.
     pub owner: ReplicaId,
-    /// The spans in which each of its slots has a no-op.
-    pub noops: Vec<Span>,
+    /// The ranges in which each of the owner's slots holds a no-op.
+    pub noops: Vec<SlotRange>,
     /// The values, with their slots.
     pub values: Vec<(u64, Value)>,
 }
 
-/// What a voter knew about slots when it joined a ballot for them; several slots only if they have the same no-op.
+/// A voter's state in a slot when it promised a ballot. A report covers several slots only if they hold a no-op at the same ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Report {
+pub struct SlotReport {
     /// The slots.
-    pub span: Span,
+    pub span: SlotRange,
     /// The ballot of the vote; `None` if the value is decided.
     pub ballot: Option<Ballot>,
-    /// The value voted for or decided.
+    /// The accepted or decided value.
     pub value: Value,
 }
 
@@ -43,101 +43,99 @@ pub enum Message {
         slot: u64,
         /// The value.
         value: Value,
-        /// Slots that the sender has skipped and not yet told everyone.
-        skipped: Vec<Span>,
+        /// Slots that the sender has skipped and not yet broadcast.
+        skipped: Vec<SlotRange>,
     },
-    /// The sender has voted, and skipped all its free slots below (ACCEPT).
+    /// The sender has accepted the value and skipped all its free slots below it (ACCEPT).
     Accepted {
         /// The slot.
         slot: u64,
-        /// Slots that the sender has skipped and not yet told everyone.
-        skipped: Vec<Span>,
+        /// Slots that the sender has skipped and not yet broadcast.
+        skipped: Vec<SlotRange>,
     },
     /// The owner's proposal in its slot is decided (LEARN).
     Commit {
         /// The slot.
         slot: u64,
     },
-    /// Decisions: an owner's skips (SKIP), the result of a revocation, or an answer.
-    Settled {
+    /// Decided slots: an owner's skips (SKIP), the result of a revocation, or a response to a request.
+    Decisions {
         /// The slots and their values.
-        stretch: Stretch,
+        slot_values: SlotValues,
     },
-    /// The sender finishes slots of another owner, or some of its own from an earlier run: the receiver is to join the ballot and report
-    /// what it knows (PREPARE).
+    /// Phase 1a of a revocation, for another owner's slots or the sender's own from before a restart (PREPARE).
     Prepare {
         /// The owner.
         owner: ReplicaId,
         /// The slots.
-        span: Span,
+        span: SlotRange,
         /// The ballot.
         ballot: Ballot,
     },
-    /// The sender has joined the ballot in all of these slots that are undecided there (ACK).
-    Promised {
+    /// Phase 1b: the sender has promised the ballot in all of these slots that it has not decided (ACK).
+    Promise {
         /// The owner.
         owner: ReplicaId,
         /// The slots.
-        span: Span,
+        span: SlotRange,
         /// The ballot.
         ballot: Ballot,
         /// The reports are complete below this slot; the rest did not fit.
         end: u64,
-        /// What it knew about them.
-        reports: Vec<Report>,
+        /// The sender's votes and decisions in the slots.
+        reports: Vec<SlotReport>,
     },
-    /// The sender asks for votes in all of these slots at once (PROPOSE).
+    /// Phase 2a of a revocation, for all of these slots at once (PROPOSE).
     Propose {
         /// The slots that were prepared.
-        span: Span,
+        span: SlotRange,
         /// The ballot.
         ballot: Ballot,
         /// The values.
-        stretch: Stretch,
+        slot_values: SlotValues,
     },
-    /// The sender has voted in all of them.
-    Voted {
+    /// Phase 2b: the sender has accepted the values in all of the slots.
+    ProposeOk {
         /// The owner.
         owner: ReplicaId,
         /// The slots that were prepared.
-        span: Span,
+        span: SlotRange,
         /// The ballot.
         ballot: Ballot,
     },
-    /// The sender has joined a higher ballot in some of these slots.
-    Refused {
+    /// The sender has promised a higher ballot in some of these slots.
+    Nack {
         /// The owner.
         owner: ReplicaId,
-        /// The slots asked about.
-        span: Span,
-        /// The highest ballot that it has joined there.
+        /// The slots of the request.
+        span: SlotRange,
+        /// The highest ballot promised in them.
         ballot: Ballot,
     },
-    /// The sender needs these slots, which are used or lie below used ones. It asks for decisions; their owner skips those that it has not
-    /// used.
-    Want {
+    /// Requests the decisions of these slots, which are used or precede used ones. Their owner skips those that it has not used.
+    SlotRequest {
         /// The owner.
         owner: ReplicaId,
         /// The slots.
-        span: Span,
+        span: SlotRange,
     },
-    /// The sender asks which slots may hold values.
-    Query {
+    /// Requests the bound on the slots that may hold values, for a quorum read.
+    ReadRequest {
         /// The round of reads.
         id: ReadId,
     },
-    /// No slot from `known` on holds a value, as far as the sender knows.
-    Known {
+    /// The response to `ReadRequest`: the sender knows of no value from slot `known` on.
+    ReadResponse {
         /// The round of reads.
         id: ReadId,
-        /// One more than the last slot that may hold a value.
+        /// One past the last slot that may hold a value.
         known: u64,
     },
-    /// Progress, and missed decisions.
-    Learn {
+    /// A progress summary, or a request or response for missed decisions.
+    CatchUp {
         /// The message.
-        said: Learn,
-        /// The sender's first slot that it has not used, as far as it knows.
+        catch_up: CatchUp,
+        /// The sender's next free slot.
         next: u64,
         /// The sender has durably applied everything below this slot.
         floor: u64,
@@ -146,10 +144,10 @@ pub enum Message {
 
 impl Urgent for Message {
     fn urgent(&self) -> bool {
-        use Message::{Known, Prepare, Query, Refused, Want};
+        use Message::{Nack, Prepare, ReadRequest, ReadResponse, SlotRequest};
         match self {
-            Prepare { .. } | Refused { .. } | Want { .. } | Query { .. } | Known { .. } => true,
-            Message::Learn { said, .. } => !matches!(said, Learn::Told { .. }),
+            Prepare { .. } | Nack { .. } | SlotRequest { .. } | ReadRequest { .. } | ReadResponse { .. } => true,
+            Message::CatchUp { catch_up, .. } => !matches!(catch_up, CatchUp::Decisions { .. }),
             _ => false,
         }
     }
@@ -158,80 +156,80 @@ impl Urgent for Message {
 /// The records that survive a crash.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Record {
-    /// The replica voted for the owner's proposal at ballot zero; in its own slot this is the proposal.
+    /// The replica accepted the owner's proposal at ballot zero. In its own slot, this record is the proposal.
     Accepted {
         /// The slot.
         slot: u64,
         /// The value.
         value: Value,
     },
-    /// The replica skipped slots of its own: a vote for no-ops at ballot zero, which settles them.
+    /// The replica skipped its own slots: a vote for no-ops at ballot zero, which decides them.
     Skipped {
         /// The skipped slots.
-        spans: Vec<Span>,
+        spans: Vec<SlotRange>,
     },
-    /// The replica joined a ballot in the undecided ones of these slots.
-    Joined {
+    /// The replica promised a ballot in those of these slots that were undecided.
+    Promised {
         /// The owner.
         owner: ReplicaId,
         /// The slots.
-        span: Span,
+        span: SlotRange,
         /// The ballot.
         ballot: Ballot,
     },
-    /// The replica voted at a higher ballot, in the undecided ones of these slots.
-    Voted {
+    /// The replica accepted a revoker's values in those of these slots that were undecided.
+    RevocationAccepted {
         /// The ballot.
         ballot: Ballot,
         /// The slots and their values.
-        stretch: Stretch,
+        slot_values: SlotValues,
     },
-    /// The start of a checkpoint: every slot below `below` is truncated.
+    /// The first record of a checkpoint: every slot below `below` is compacted.
     Base {
         /// The first slot kept.
         below: u64,
     },
     /// In a checkpoint: one slot.
-    Whole {
+    Slot {
         /// The slot.
         slot: u64,
-        /// What the replica keeps of it.
-        kept: Kept,
+        /// The slot's state.
+        state: StoredSlot,
     },
 }
 
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The heartbeat, at which the replica retries messages, asks, revokes and gives up.
+    /// The heartbeat interval, which drives retransmission, catch-up, revocation and timeouts.
     Tick,
-    /// The end of the delay for skips that not everyone was told of.
-    Flush,
+    /// The delay after which unsent skips are broadcast.
+    FlushSkips,
 }
 
-wire_struct!(Span { from, end });
-wire_struct!(Stretch { owner, noops, values });
-wire_struct!(Report { span, ballot, value });
+wire_struct!(SlotRange { from, end });
+wire_struct!(SlotValues { owner, noops, values });
+wire_struct!(SlotReport { span, ballot, value });
 wire_enum!(Message {
     0 => Accept { slot, value, skipped },
     1 => Accepted { slot, skipped },
     2 => Commit { slot },
-    3 => Settled { stretch },
+    3 => Decisions { slot_values },
     4 => Prepare { owner, span, ballot },
-    5 => Promised { owner, span, ballot, end, reports },
-    6 => Propose { span, ballot, stretch },
-    7 => Voted { owner, span, ballot },
-    8 => Refused { owner, span, ballot },
-    9 => Want { owner, span },
-    10 => Query { id },
-    11 => Known { id, known },
-    12 => Learn { said, next, floor },
+    5 => Promise { owner, span, ballot, end, reports },
+    6 => Propose { span, ballot, slot_values },
+    7 => ProposeOk { owner, span, ballot },
+    8 => Nack { owner, span, ballot },
+    9 => SlotRequest { owner, span },
+    10 => ReadRequest { id },
+    11 => ReadResponse { id, known },
+    12 => CatchUp { catch_up, next, floor },
 });
 wire_enum!(Record {
     0 => Accepted { slot, value },
     1 => Skipped { spans },
-    2 => Joined { owner, span, ballot },
-    3 => Voted { ballot, stretch },
+    2 => Promised { owner, span, ballot },
+    3 => RevocationAccepted { ballot, slot_values },
     4 => Base { below },
-    5 => Whole { slot, kept },
+    5 => Slot { slot, state },
 });

@@ -1,73 +1,73 @@
 //! Multi-Paxos's messages, records and timers.
 
-use crate::slots::{Kept, Learn};
+use crate::slots::{CatchUp, StoredSlot};
 use concur_core::{Ballot, BatchId, ReadId, Urgent, Value, wire_enum, wire_struct};
 
 /// An acceptor's report about one slot in phase 1. It has no vote in slots that it does not report.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Report {
+pub struct SlotReport {
     /// The slot.
     pub slot: u64,
-    /// The ballot of its last vote there; `None` if it knows that the value is decided.
+    /// The ballot of the acceptor's last vote; `None` if it knows that the value is decided.
     pub ballot: Option<Ballot>,
-    /// The value voted for, or decided.
+    /// The accepted or decided value.
     pub value: Value,
 }
 
 /// The messages between replicas. A ballot is owned by the replica that prepares and leads it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// The sender asks whether the receiver hears a leader. The answer promises nothing.
+    /// Checks whether the receiver has a live leader. The response makes no promise.
     PrePrepare {
-        /// The number of this question in the sender's run.
+        /// The sequence number of this attempt since the sender's last restart.
         attempt: u64,
     },
-    /// The answer to `PrePrepare`.
-    PrePrepared {
-        /// The number of the question.
+    /// The response to `PrePrepare`.
+    PrePrepareResponse {
+        /// The attempt number of the request.
         attempt: u64,
-        /// The sender hears no leader, so the receiver may go ahead.
+        /// Whether the sender has no live leader, so that the receiver may proceed.
         granted: bool,
-        /// The highest round known; the new ballot has to lie above it.
+        /// The highest known round; the new ballot must be above it.
         round: u64,
-        /// The first slot that the sender keeps. A leader has to know every decision below it.
+        /// The sender's first retained slot. A leader must know every decision below it.
         base: u64,
         /// The sender knows every decision below this slot.
         decided: u64,
     },
-    /// Phase 1a for all slots: the receiver is to promise this ballot, and to report its votes from this slot on.
+    /// Phase 1a for all slots: requests a promise, and the receiver's votes starting at `from`.
     Prepare {
         /// The candidate's ballot.
         ballot: Ballot,
         /// The first slot to report. The candidate knows the decisions below it, or has the reports from an earlier part.
         from: u64,
-        /// The old leader asked for this election, so no voter has to protect it.
+        /// Whether this is a leadership transfer, in which case voters do not protect the old leader.
         transfer: bool,
     },
-    /// Phase 1b: the sender has durably promised the ballot for all slots. It reports as many votes as one message holds.
+    /// Phase 1b: the sender has durably promised the ballot for all slots, and reports as many votes as fit in one message.
     Promise {
         /// The candidate's ballot.
         ballot: Ballot,
         /// The first slot that this part covers.
         from: u64,
         /// The reports, by slot.
-        reports: Vec<Report>,
+        reports: Vec<SlotReport>,
         /// Where the next part begins; `None` if this is the last.
         next: Option<u64>,
-        /// The first slot that the sender keeps. It reports nothing below, where everything is decided.
+        /// The sender's first retained slot. The slots below are decided and not reported.
         base: u64,
     },
-    /// The receiver's ballot is outdated.
-    Newer {
+    /// The receiver's ballot is stale.
+    StaleBallot {
         /// The higher ballot.
         ballot: Ballot,
     },
-    /// The leader is about to stop: the receiver is to prepare a ballot at once.
-    HandOver {
+    /// The leader is stopping; the receiver must prepare a ballot immediately.
+    TimeoutNow {
         /// The leader's ballot.
         ballot: Ballot,
     },
-    /// Phase 2a: the leader asks for votes in consecutive slots.
+    /// Phase 2a: the leader proposes values for consecutive slots.
     Accept {
         /// The leader's ballot.
         ballot: Ballot,
@@ -78,13 +78,13 @@ pub enum Message {
         /// Every slot below is decided; see [`Message::Decided`].
         decided: u64,
     },
-    /// Phase 2b: the sender has voted, durably, in these slots.
+    /// Phase 2b: the sender has durably accepted the values in these slots.
     Accepted {
         /// The leader's ballot.
         ballot: Ballot,
         /// The first slot.
         first: u64,
-        /// How many slots.
+        /// The number of slots.
         count: u64,
     },
     /// The leader is alive.
@@ -96,10 +96,10 @@ pub enum Message {
         /// Every slot below is decided; see [`Message::Decided`].
         decided: u64,
         /// From this slot on, phase 1 found no vote at a lower ballot.
-        opened: u64,
+        first_new_slot: u64,
     },
-    /// The answer to `Heartbeat`: the sender knows no higher ballot.
-    Heard {
+    /// The response to `Heartbeat`: the sender knows no higher ballot.
+    HeartbeatResponse {
         /// The leader's ballot.
         ballot: Ballot,
         /// The round of the heartbeat.
@@ -107,36 +107,36 @@ pub enum Message {
         /// The sender knows every decision below this slot.
         decided: u64,
     },
-    /// Every slot below `decided` is decided, and where the leader proposed a value at this ballot, that value is the decision. So it tells
-    /// the decision only to replicas that voted at this very ballot. The leader sends it at once to replicas where clients wait; nobody
-    /// answers it.
+    /// Every slot below `decided` is decided, and any value that the leader proposed there at this ballot is the decision. The message
+    /// therefore reveals decisions only to replicas that voted at this same ballot. The leader sends it immediately to replicas with
+    /// waiting clients; it has no response.
     Decided {
         /// The leader's ballot.
         ballot: Ballot,
         /// The first slot that is not known to be decided.
         decided: u64,
     },
-    /// A follower asks for a frontier at which it may serve reads.
-    Read {
+    /// A follower requests the frontier at which it may serve reads.
+    ReadIndexRequest {
         /// The follower's id for the reads.
         id: ReadId,
     },
     /// The follower may serve these reads once it has applied everything below `decided`.
-    ReadAt {
+    ReadIndexResponse {
         /// The follower's id for the reads.
         id: ReadId,
         /// The leader's ballot.
         ballot: Ballot,
-        /// What was decided when the leader began the round; see [`Message::Decided`].
+        /// The decided prefix when the leader began the round; see [`Message::Decided`].
         decided: u64,
     },
-    /// The receiver of a `Read` does not lead, or no longer: ask again or elsewhere.
-    ReadLost {
+    /// The receiver of a `ReadIndexRequest` is not, or no longer, the leader; the read must be retried.
+    ReadIndexRejected {
         /// The follower's id for the reads.
         id: ReadId,
     },
-    /// Questions and answers about missed decisions.
-    Learn(Learn),
+    /// A request or response for missed decisions.
+    CatchUp(CatchUp),
 }
 
 impl Urgent for Message {
@@ -146,12 +146,12 @@ impl Urgent for Message {
 
     fn urgent(&self) -> bool {
         match self {
-            Self::PrePrepare { .. } | Self::PrePrepared { .. } | Self::Prepare { .. } | Self::Newer { .. } => true,
-            Self::HandOver { .. } | Self::Heartbeat { .. } | Self::Heard { .. } => true,
+            Self::PrePrepare { .. } | Self::PrePrepareResponse { .. } | Self::Prepare { .. } | Self::StaleBallot { .. } => true,
+            Self::TimeoutNow { .. } | Self::Heartbeat { .. } | Self::HeartbeatResponse { .. } => true,
             Self::Promise { reports, .. } => reports.is_empty(),
-            // A `Decided` that overtakes the values that it covers tells nothing.
+            // A `Decided` that overtakes the values that it covers is useless.
             Self::Accept { .. } | Self::Accepted { .. } | Self::Decided { .. } => false,
-            Self::Read { .. } | Self::ReadAt { .. } | Self::ReadLost { .. } | Self::Learn(_) => false,
+            Self::ReadIndexRequest { .. } | Self::ReadIndexResponse { .. } | Self::ReadIndexRejected { .. } | Self::CatchUp(_) => false,
         }
     }
 }
@@ -164,7 +164,7 @@ pub enum Record {
         /// The ballot.
         ballot: Ballot,
     },
-    /// The replica voted in consecutive slots, at a ballot that it had promised before.
+    /// The replica accepted values in consecutive slots, at a ballot that it had already promised.
     Accepted {
         /// The ballot.
         ballot: Ballot,
@@ -173,7 +173,7 @@ pub enum Record {
         /// The values.
         values: Vec<Value>,
     },
-    /// In a checkpoint: every slot below is decided, and applied state replaces it.
+    /// In a checkpoint: every slot below `below` is decided and replaced by the applied state.
     Base {
         /// The first slot kept.
         below: u64,
@@ -182,50 +182,50 @@ pub enum Record {
     Slot {
         /// The slot.
         slot: u64,
-        /// What the replica keeps of it.
-        kept: Kept,
+        /// The slot's state.
+        state: StoredSlot,
     },
 }
 
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The election timeout, for a leader that falls silent and for an election without a result.
+    /// The election timeout, for a silent leader or an inconclusive election.
     Election,
-    /// The interval at which a leader sends heartbeats, and a candidate repeats unanswered questions.
-    Pulse,
-    /// The time to ask the leader again for forwarded reads.
-    Forward,
+    /// The interval at which a leader sends heartbeats and a candidate retransmits its requests.
+    Heartbeat,
+    /// The interval at which forwarded reads are resent to the leader.
+    ReadRetry,
 }
 
-/// A batch that this replica proposed while it led, and whose fate it does not know.
+/// A batch that this replica proposed as leader and whose outcome it does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Given {
+pub(super) struct LocalProposal {
     pub(super) ballot: Ballot,
     pub(super) id: BatchId,
 }
 
-wire_struct!(Report { slot, ballot, value });
+wire_struct!(SlotReport { slot, ballot, value });
 wire_enum!(Message {
     0 => PrePrepare { attempt },
-    1 => PrePrepared { attempt, granted, round, base, decided },
+    1 => PrePrepareResponse { attempt, granted, round, base, decided },
     2 => Prepare { ballot, from, transfer },
     3 => Promise { ballot, from, reports, next, base },
-    4 => Newer { ballot },
-    5 => HandOver { ballot },
+    4 => StaleBallot { ballot },
+    5 => TimeoutNow { ballot },
     6 => Accept { ballot, first, values, decided },
     7 => Accepted { ballot, first, count },
-    8 => Heartbeat { ballot, round, decided, opened },
-    9 => Heard { ballot, round, decided },
+    8 => Heartbeat { ballot, round, decided, first_new_slot },
+    9 => HeartbeatResponse { ballot, round, decided },
     10 => Decided { ballot, decided },
-    11 => Read { id },
-    12 => ReadAt { id, ballot, decided },
-    13 => ReadLost { id },
-    14 => Learn(said),
+    11 => ReadIndexRequest { id },
+    12 => ReadIndexResponse { id, ballot, decided },
+    13 => ReadIndexRejected { id },
+    14 => CatchUp(message),
 });
 wire_enum!(Record {
     0 => Promised { ballot },
     1 => Accepted { ballot, first, values },
     2 => Base { below },
-    3 => Slot { slot, kept },
+    3 => Slot { slot, state },
 });

@@ -1,7 +1,7 @@
-//! Multi-Paxos: a leader prepares one ballot for all slots, then gets each value accepted in a single round trip.
+//! Multi-Paxos: a leader prepares one ballot for all slots, then commits each value in a single round trip.
 //!
-//! What it is. Leslie Lamport, "Paxos Made Simple", 2001, §3, with what Chandra, Griesemer and Redstone, "Paxos Made Live", 2007, and van
-//! Renesse and Altinbuken, "Paxos Made Moderately Complex" (PMMC), 2015, found missing in it.
+//! Leslie Lamport, "Paxos Made Simple", 2001, §3, with the details supplied by Chandra, Griesemer and Redstone, "Paxos Made Live", 2007,
+//! and van Renesse and Altinbuken, "Paxos Made Moderately Complex" (PMMC), 2015.
 //!
 //! | in the papers | here |
 //! | --- | --- |
@@ -11,70 +11,70 @@
 //! | scout (PMMC) | a candidate |
 //! | pvalue (PMMC) | a vote |
 //!
-//! How it works. Every replica is an acceptor. It *promises* a ballot for all slots in one durable record, takes no lower one from then on,
-//! and *votes* slot by slot.
+//! **How it works.** Every replica is an acceptor. It *promises* a ballot for all slots in one durable record, rejects lower ballots from
+//! then on, and *votes* slot by slot.
 //!
-//! 1. A candidate asks a quorum to promise its ballot and to report the votes from its first undecided slot on. Then it leads.
-//! 2. In each of these slots it proposes, at its own ballot, the value of the highest vote reported, or a no-op if there is none. New
+//! 1. A candidate requests promises, and the votes from its first undecided slot on. With a quorum of promises it becomes the leader.
+//! 2. In each of those slots it proposes, at its own ballot, the value of the highest reported vote, or a no-op if there is none. New
 //!    values follow.
-//! 3. A value is decided once a quorum has voted for it at one ballot. Every later leader finds it, because its quorum shares a voter with
-//!    that one, and proposes nothing else there.
+//! 3. A value is decided once a quorum has accepted it at one ballot. Every later leader finds it, because the quorums intersect, and
+//!    proposes no other value in that slot.
 //!
-//! A leader's log need not be as good as the others' when it begins: it learns in phase 1 what it lacks, and fetches what the acceptors
-//! have truncated before it leads. Acceptors vote in any order; a vote does not depend on earlier slots.
+//! A candidate's log need not be up to date: it learns the missing slots in phase 1, and fetches a snapshot of those that the acceptors
+//! have compacted before it leads. Acceptors vote in any order; a vote does not depend on earlier slots.
 //!
-//! - `elect`: timeouts, pre-prepare, following a leader, check-quorum, leadership transfer.
+//! - `election`: timeouts, pre-prepare, following a leader, check-quorum, leadership transfer.
 //! - `prepare`: phase 1, at the candidate and at the acceptors.
-//! - `propose`: what a leader proposes, and its own votes.
-//! - `replicate`: phase 2, with a window for each acceptor; retries; heartbeats.
-//! - `commit`: counting votes, learning decisions from the leader, truncation.
-//! - `learn`: missed decisions and snapshots.
-//! - `read`: when a leader may serve a read; the rest of read index is shared (`slots/index`).
+//! - `proposal`: the leader's proposals and its own votes.
+//! - `replication`: phase 2, with a window per acceptor; retransmission; heartbeats.
+//! - `commit`: counting votes, learning decisions from the leader, compaction.
+//! - `catch_up`: missed decisions and snapshots.
+//! - `read_index`: when a leader may serve a read; the rest of read index is shared (`slots/read_index`).
 //! - `restart`: recovery from records.
-//! - `state`, `progress`: a replica's state, and what a leader knows about each voter.
+//! - `state`, `progress`: a replica's state, and the leader's view of each voter.
 //!
-//! **What "decided below" means.** A leader says below which slot everything is decided, but not what the decisions are. A replica whose
-//! vote in a slot is at an older ballot may have voted for something else. So the statement tells it the decision only where its own vote
-//! is at that leader's ballot: there the leader proposed a single value for each slot, and it makes the statement only if that value was
-//! decided. The replica asks for everything else.
+//! **The decided prefix.** A leader announces the length of the decided prefix, but not its values. A replica whose vote in a slot is at an
+//! older ballot may have accepted a different value. So the announcement reveals a decision only where the replica's vote is at that
+//! leader's ballot: the leader proposed a single value per slot, and announces the slot only if that value was decided. The replica
+//! requests all other decisions.
 //!
-//! For the same reason a leader learns from nobody. If a snapshot covers a slot that this leader has not decided itself, another replica
-//! may lead and may have decided another value there. So the leader steps down before it says anything more.
+//! For the same reason a leader never learns from its peers. If a snapshot covers a slot that this leader has not decided itself, another
+//! replica may be leading and may have decided a different value there. So the leader steps down before it sends anything more.
 //!
-//! **Votes for decided slots.** An acceptor that knows a slot's decision answers an `Accept` for it as if it had voted. If the leader's
-//! value is the decided one, this can do no harm. If it is not, the decision was made at a higher ballot, because after the first ballot at
-//! which a value is chosen every higher leader proposes that value. A quorum had promised that higher ballot before anyone could know the
-//! decision. So a quorum of answers at the lower ballot includes a voter of it, and that voter's answer was a real vote, given before its
-//! promise and reported with it. Hence an answer without a vote never completes a quorum for another value.
+//! **Votes for decided slots.** An acceptor that knows a slot's decision responds to an `Accept` for it as if it had voted. This is
+//! harmless if the leader's value is the decided one. If it is not, the decision was made at a higher ballot, because once a value is
+//! chosen every higher leader proposes it. A quorum had promised that higher ballot before any replica could know the decision. So a quorum
+//! of responses at the lower ballot includes one of those voters, whose response was a real vote, cast before its promise and reported with
+//! it. Hence a response without a vote never completes a quorum for a different value.
 //!
 //! **Departures from the papers.**
 //!
-//! - Lamport lets any process propose to the leader and does not describe elections. Here a pre-prepare round comes before phase 1. It
-//!   promises nothing, and a candidate goes on only if a quorum hears no leader (like Raft's pre-vote; Howard and Mortier 2020 compare the
-//!   two protocols). So a replica that is partly or wholly cut off raises no ballot.
-//! - In PMMC commanders tell everyone what is decided. Here the next `Accept` or heartbeat says it. A message leaves at once only to where
-//!   the value came from, or to everyone if nothing else is pending.
-//! - In PMMC a scout gets all votes in one answer. Here they come in parts, each of which the candidate asks for. The promise freezes the
-//!   votes below the ballot, so parts read at different times form one answer; what was decided or truncated between two parts is true as
-//!   well.
+//! - Lamport lets any process propose to the leader and does not describe elections. Here a pre-prepare round precedes phase 1. It makes no
+//!   promises, and a candidate proceeds only if a quorum has no live leader (like Raft's pre-vote; Howard and Mortier 2020 compare the two
+//!   protocols). So a partly or fully partitioned replica does not raise its ballot.
+//! - In PMMC commanders broadcast each decision. Here decisions are piggybacked on the next `Accept` or heartbeat. An immediate
+//!   notification goes only to the value's origin, or to all replicas if nothing else is pending.
+//! - In PMMC a scout gets all votes in one response. Here they arrive in parts, each requested by the candidate. The promise freezes the
+//!   votes below the ballot, so parts read at different times form one consistent response; decisions and compaction between two parts are
+//!   valid as well.
 //! - PMMC bounds the slots in use by a window over configurations; epochs replace that.
 //! - There are no master leases (Paxos Made Live §5.2) and no snapshots (§5.5): the replica fetches snapshots.
 //!
-//! What it does not do: batching, forwarding and retry of proposals, membership, leases, at-most-once.
+//! Out of scope: batching, forwarding and retrying proposals, membership, leases and at-most-once semantics.
 
+mod catch_up;
 mod commit;
-mod elect;
-mod learn;
+mod election;
 mod messages;
 mod prepare;
 pub(super) mod progress;
-mod propose;
-mod read;
-mod replicate;
+mod proposal;
+mod read_index;
+mod replication;
 mod restart;
 mod state;
 
-pub use messages::{Message, Record, Report, Timer};
+pub use messages::{Message, Record, SlotReport, Timer};
 pub use state::MultiPaxos;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
@@ -107,21 +107,21 @@ impl Protocol for MultiPaxos {
         one_ballot: true,
         delay: Delay::Leader,
         delays: "2 at the leader, 4 elsewhere",
-        quorums: "a majority promises and a majority votes; other sizes and weights where every quorum that promises meets every one that votes",
-        reads: "read index: one round of heartbeats, shared by all that wait, after what phase 1 brought up is decided",
-        choose: "a leader near its clients and a total order; whoever reaches a majority can lead, whatever it has missed, so that \
-                 partitions that stop a protocol whose leader must have the latest log do not stop this one",
-        avoid: "clients spread over distant regions; every write crosses the leader, whose loss stops the group for an election timeout",
+        quorums: "a majority promises and a majority accepts; other sizes and weights if every phase 1 quorum intersects every phase 2 quorum",
+        reads: "read index: one round of heartbeats, shared by all waiting reads, once the values found in phase 1 are decided",
+        choose: "a leader near its clients and a total order; any replica that reaches a majority can lead, however far behind it is, so \
+                 it survives partitions that stop protocols whose leader must have the latest log",
+        avoid: "clients are spread over distant regions; every write goes through the leader, whose loss stops the group for an election timeout",
         transitions: &[
             ELECTED,
             STEPPED_DOWN,
-            CANVASS_REFUSED,
-            OVERTAKEN,
-            PROPOSED_AGAIN,
+            PRE_PREPARE_REJECTED,
+            PREEMPTED,
+            REPROPOSED,
             PROMISE_IN_PARTS,
             LEARNED_IN_PHASE_1,
             LEARNED,
-            STATE_FETCHED,
+            SNAPSHOT_INSTALLED,
             PROPOSAL_LOST,
             READ_SERVED,
             READ_FORWARDED,
@@ -137,16 +137,16 @@ impl Protocol for MultiPaxos {
         match input {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
-            Input::Expired(Timer::Election) => self.election_timer_expired(cx),
-            Input::Expired(Timer::Pulse) => self.pulse(cx),
-            Input::Expired(Timer::Forward) => self.forward_again(cx),
+            Input::Expired(Timer::Election) => self.handle_election_timeout(cx),
+            Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
+            Input::Expired(Timer::ReadRetry) => self.retry_forwarded_reads(cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Wanted(instance) => self.want(instance, cx),
-            Input::Installed(mark) => self.installed(&mark, cx),
-            Input::Floor(frontier) => self.forget(&frontier, cx),
-            Input::Peer(id, Health::Up) => self.peer_up(id, cx),
-            Input::Peer(id, Health::Down) => self.peer_down(id, cx),
-            Input::Leave => self.leave(cx),
+            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
+            Input::Floor(frontier) => self.compact_log(&frontier, cx),
+            Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
+            Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
+            Input::Leave => self.handle_leave(cx),
         }
     }
 
@@ -156,7 +156,7 @@ impl Protocol for MultiPaxos {
 
     fn up_to_date(&self) -> ReplicaSet {
         let Role::Leader(leader) = &self.role else { return ReplicaSet::EMPTY };
-        leader.those(|peer| peer.has_answered_below(self.slots.decided()))
+        leader.voters_where(|peer| peer.has_acknowledged_below(self.slots.decided()))
     }
 
     fn inspect(&self) -> Inspection {
@@ -167,12 +167,12 @@ impl Protocol for MultiPaxos {
             ("base", self.slots.base().to_string()),
         ];
         if let Role::Leader(leader) = &self.role {
-            let each: Vec<String> = leader.peers.iter().map(|p| format!("{}:{}/{}", p.id, p.decided, p.next)).collect();
-            details.push(("decided/next", each.join(" ")));
+            let per_peer: Vec<String> = leader.peers.iter().map(|p| format!("{}:{}/{}", p.id, p.decided, p.next)).collect();
+            details.push(("decided/next", per_peer.join(" ")));
         }
         Inspection {
             role: self.role.name(),
-            ballot: number(self.promised),
+            ballot: ballot_number(self.promised),
             leader: if let Role::Leader(_) = self.role { Some(self.promised.owner) } else { self.leader() },
             undecided: self.slots.known() - self.slots.decided(),
             retained,
@@ -184,18 +184,18 @@ impl Protocol for MultiPaxos {
 
 const ELECTED: &str = "elected";
 const STEPPED_DOWN: &str = "stepped down without a quorum";
-const CANVASS_REFUSED: &str = "pre-prepare refused";
-const OVERTAKEN: &str = "ballot overtaken";
-const PROPOSED_AGAIN: &str = "value proposed again";
+const PRE_PREPARE_REJECTED: &str = "pre-prepare rejected";
+const PREEMPTED: &str = "ballot preempted";
+const REPROPOSED: &str = "value proposed again";
 const PROMISE_IN_PARTS: &str = "promise in parts";
 const LEARNED_IN_PHASE_1: &str = "decision learned in phase 1";
-const LEARNED: &str = "learned by asking";
-const STATE_FETCHED: &str = "installed state taken over";
+const LEARNED: &str = "learned by catch-up";
+const SNAPSHOT_INSTALLED: &str = "slots replaced by a snapshot";
 const PROPOSAL_LOST: &str = "own proposal lost";
 const TRANSFERRED: &str = "leadership transferred";
 
-/// A ballot as a single number, unique and in the order of the ballots.
-fn number(ballot: Ballot) -> u64 {
+/// Encodes a ballot as a single number, preserving uniqueness and order.
+fn ballot_number(ballot: Ballot) -> u64 {
     ballot.round * REPLICAS_MAX as u64 + u64::from(ballot.owner.0)
 }
 
@@ -210,31 +210,35 @@ impl Role {
 }
 
 impl MultiPaxos {
-    /// Handles a message from another voter or from this replica itself. An answer carries the ballot of its question. A sender whose
-    /// ballot is outdated gets `Newer`.
+    /// Dispatches a message from another voter or from this replica itself. A response carries the ballot of its request. A sender with a
+    /// stale ballot gets `StaleBallot`.
     fn receive(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
         let voters = cx.config.voters();
-        if !voters.contains(from) || !voters.contains(cx.config.me) || !makes_sense(from, cx.config.me, &message) {
+        if !voters.contains(from) || !voters.contains(cx.config.me) || !is_well_formed(from, cx.config.me, &message) {
             return;
         }
         match message {
-            Message::PrePrepare { attempt } => self.asked_whether_led(from, attempt, cx),
-            Message::PrePrepared { attempt, granted, round, base, decided } => {
-                self.pre_prepared(from, attempt, granted, round, [base, decided], cx);
+            Message::PrePrepare { attempt } => self.handle_pre_prepare(from, attempt, cx),
+            Message::PrePrepareResponse { attempt, granted, round, base, decided } => {
+                self.handle_pre_prepare_response(from, attempt, granted, round, [base, decided], cx);
             }
-            Message::Prepare { ballot, from: slot, transfer } => self.asked_to_promise(from, ballot, slot, transfer, cx),
-            Message::Promise { ballot, from: slot, reports, next, base } => self.promised_by(from, ballot, slot, reports, (next, base), cx),
-            Message::Newer { ballot } => self.outdated_by(ballot, cx),
-            Message::HandOver { ballot } => self.take_over(from, ballot, cx),
-            Message::Accept { ballot, first, values, decided } => self.asked_to_accept(from, ballot, first, values, decided, cx),
-            Message::Accepted { ballot, first, count } => self.accepted(from, ballot, first, count, cx),
-            Message::Heartbeat { ballot, round, decided, opened } => self.heartbeat(from, ballot, round, [decided, opened], cx),
-            Message::Heard { ballot, round, decided } => self.heard(from, ballot, round, decided, cx),
-            Message::Decided { ballot, decided } => self.told_decided(from, ballot, decided, cx),
-            Message::Read { id } => self.asked_to_read(from, id, cx),
-            Message::ReadAt { id, ballot, decided } => self.read_at(id, ballot, decided, cx),
-            Message::ReadLost { id } => self.read_lost(id, cx),
-            Message::Learn(said) => self.learn(from, said, cx),
+            Message::Prepare { ballot, from: slot, transfer } => self.handle_prepare(from, ballot, slot, transfer, cx),
+            Message::Promise { ballot, from: slot, reports, next, base } => {
+                self.handle_promise(from, ballot, slot, reports, (next, base), cx)
+            }
+            Message::StaleBallot { ballot } => self.handle_stale_ballot(ballot, cx),
+            Message::TimeoutNow { ballot } => self.handle_timeout_now(from, ballot, cx),
+            Message::Accept { ballot, first, values, decided } => self.handle_accept(from, ballot, first, values, decided, cx),
+            Message::Accepted { ballot, first, count } => self.handle_accepted(from, ballot, first, count, cx),
+            Message::Heartbeat { ballot, round, decided, first_new_slot } => {
+                self.handle_heartbeat(from, ballot, round, [decided, first_new_slot], cx)
+            }
+            Message::HeartbeatResponse { ballot, round, decided } => self.handle_heartbeat_response(from, ballot, round, decided, cx),
+            Message::Decided { ballot, decided } => self.handle_decided(from, ballot, decided, cx),
+            Message::ReadIndexRequest { id } => self.handle_read_index_request(from, id, cx),
+            Message::ReadIndexResponse { id, ballot, decided } => self.handle_read_index_response(id, ballot, decided, cx),
+            Message::ReadIndexRejected { id } => self.handle_read_index_rejected(id, cx),
+            Message::CatchUp(catch_up) => self.handle_catch_up(from, catch_up, cx),
         }
     }
 
@@ -246,35 +250,36 @@ impl MultiPaxos {
         }
     }
 
-    /// Promises a ballot for all slots. The record is persisted at once, so every later message waits for it.
+    /// Promises a ballot for all slots. The record is persisted immediately, so every later message waits for it.
     fn promise(&mut self, ballot: Ballot, cx: &mut Context<Self>) {
         assert!(ballot > self.promised, "the promised ballot must rise");
         self.promised = ballot;
         self.announced = 0;
-        self.promise = cx.persist(Record::Promised { ballot });
+        self.promise_ticket = cx.persist(Record::Promised { ballot });
     }
 }
 
 /// Whether every ballot belongs to the right replica and every number is within bounds.
-fn makes_sense(from: ReplicaId, me: ReplicaId, message: &Message) -> bool {
-    let of = |ballot: &Ballot, owner: ReplicaId| ballot.owner == owner && (1..=ROUND_MAX).contains(&ballot.round);
+fn is_well_formed(from: ReplicaId, me: ReplicaId, message: &Message) -> bool {
+    let is_owned_by = |ballot: &Ballot, owner: ReplicaId| ballot.owner == owner && (1..=ROUND_MAX).contains(&ballot.round);
     match message {
-        Message::Prepare { ballot, .. } => of(ballot, from),
-        Message::HandOver { ballot }
+        Message::Prepare { ballot, .. } => is_owned_by(ballot, from),
+        Message::TimeoutNow { ballot }
         | Message::Heartbeat { ballot, .. }
         | Message::Decided { ballot, .. }
-        | Message::ReadAt { ballot, .. } => of(ballot, from) && from != me,
+        | Message::ReadIndexResponse { ballot, .. } => is_owned_by(ballot, from) && from != me,
         Message::Accept { ballot, first, values, decided } => {
-            let ends = first.checked_add(values.len() as u64).is_some_and(|end| end < u64::MAX && end <= decided.saturating_add(SPAN_MAX));
-            of(ballot, from) && from != me && ends && !values.is_empty()
+            let in_range =
+                first.checked_add(values.len() as u64).is_some_and(|end| end < u64::MAX && end <= decided.saturating_add(SPAN_MAX));
+            is_owned_by(ballot, from) && from != me && in_range && !values.is_empty()
         }
         Message::Promise { ballot, from, reports, next, base } => {
-            of(ballot, me) && prepare::in_order(*ballot, *from, reports, (*next, *base))
+            is_owned_by(ballot, me) && prepare::is_valid_promise(*ballot, *from, reports, (*next, *base))
         }
-        Message::Accepted { ballot, first, count } => of(ballot, me) && first.checked_add(*count).is_some(),
-        Message::Heard { ballot, .. } => of(ballot, me),
-        Message::Newer { ballot } => ballot.round <= ROUND_MAX,
-        Message::PrePrepared { round, .. } => *round <= ROUND_MAX,
-        Message::PrePrepare { .. } | Message::Read { .. } | Message::ReadLost { .. } | Message::Learn(_) => true,
+        Message::Accepted { ballot, first, count } => is_owned_by(ballot, me) && first.checked_add(*count).is_some(),
+        Message::HeartbeatResponse { ballot, .. } => is_owned_by(ballot, me),
+        Message::StaleBallot { ballot } => ballot.round <= ROUND_MAX,
+        Message::PrePrepareResponse { round, .. } => *round <= ROUND_MAX,
+        Message::PrePrepare { .. } | Message::ReadIndexRequest { .. } | Message::ReadIndexRejected { .. } | Message::CatchUp(_) => true,
     }
 }

@@ -1,68 +1,68 @@
 //! Phase 1, for all slots at once.
 //!
-//! The candidate asks for votes from its first undecided slot on. An acceptor durably promises the ballot and reports, slot by slot, its
-//! last vote or the decision, as much as one message holds. The candidate asks again for the rest. The promise keeps the acceptor from
-//! adding votes below the ballot between two parts, so all parts form one answer. The acceptor remembers nothing between parts, and the
-//! candidate asks again for a part that is lost.
+//! The candidate requests the votes from its first undecided slot on. An acceptor durably promises the ballot and reports its last vote or
+//! the decision for each slot, as many as fit in one message. The candidate then requests the rest. The promise prevents the acceptor from
+//! adding votes below the ballot between two parts, so all parts form one consistent response. The acceptor keeps no state between parts,
+//! and the candidate re-requests a lost part.
 //!
-//! An acceptor has truncated the slots below its base: they are decided, but it cannot say what was decided. So the candidate leads only
-//! once it knows everything below the bases of all acceptors that it counts, from other reports or from a snapshot. From the highest base
-//! on it has a quorum's votes in every slot.
+//! The slots below an acceptor's base are decided and compacted, so it cannot report their values. The candidate therefore leads only once
+//! it knows every slot below the bases of all acceptors in its quorum, from other reports or from a snapshot. From the highest base on it
+//! has a quorum's votes in every slot.
 
-use super::messages::{Message, Report};
-use super::state::{Answer, Candidate, MultiPaxos, Role};
-use super::{LEARNED_IN_PHASE_1, PROMISE_IN_PARTS, PROPOSED_AGAIN, SPAN_MAX, TRANSFERRED};
+use super::messages::{Message, SlotReport};
+use super::state::{Candidate, MultiPaxos, PromiseProgress, Role};
+use super::{LEARNED_IN_PHASE_1, PROMISE_IN_PARTS, REPROPOSED, SPAN_MAX, TRANSFERRED};
 use crate::slots::Slot;
 use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// About how much a report takes besides its value.
+/// The approximate size of a report, excluding its value.
 const REPORT_BYTES: usize = 24;
 
 impl MultiPaxos {
-    /// Asks these acceptors for their promise, or for its next part.
-    pub(super) fn prepare(&self, to: ReplicaSet, cx: &mut Context<Self>) {
+    /// Requests a promise, or its next part, from these acceptors.
+    pub(super) fn send_prepare(&self, to: ReplicaSet, cx: &mut Context<Self>) {
         let Role::Candidate(candidate) = &self.role else { return };
         let Candidate { transfer, .. } = **candidate;
         for id in to.iter() {
-            if let Some(from) = candidate.next(id) {
-                // Leaves once this replica's own promise is durable, because a restart must not use the ballot again.
+            if let Some(from) = candidate.next_slot_for(id) {
+                // Sent once this replica's own promise is durable, so that the ballot is not reused after a restart.
                 cx.send(ReplicaSet::one(id), Message::Prepare { ballot: self.promised, from, transfer });
             }
         }
     }
 
-    /// Handles a candidate's request. The candidate's request to itself comes here too.
-    pub(super) fn asked_to_promise(&mut self, from: ReplicaId, ballot: Ballot, slot: u64, transfer: bool, cx: &mut Context<Self>) {
+    /// Handles a candidate's phase 1a, including the candidate's message to itself.
+    pub(super) fn handle_prepare(&mut self, from: ReplicaId, ballot: Ballot, slot: u64, transfer: bool, cx: &mut Context<Self>) {
         if ballot < self.promised {
-            return cx.send(ReplicaSet::one(from), Message::Newer { ballot: self.promised });
+            return cx.send(ReplicaSet::one(from), Message::StaleBallot { ballot: self.promised });
         }
         if ballot > self.promised {
-            // A replica that still hears its leader ignores other candidates.
-            if self.leader_lives(cx) && !transfer {
+            // A replica with a live leader ignores other candidates.
+            if self.has_live_leader(cx) && !transfer {
                 return;
             }
             self.promise(ballot, cx);
-            self.follow_nobody(cx);
+            self.become_follower(cx);
         }
         if let Role::Follower(follower) = &mut self.role
             && follower.leader.is_none()
         {
-            // The candidate makes progress, so the acceptors that it keeps asking must not start elections of their own.
-            (follower.heard, follower.asked) = (cx.now, Some(cx.now));
+            // The candidate is making progress, so the acceptors that it polls must not start their own elections.
+            (follower.last_contact, follower.last_prepare) = (cx.now, Some(cx.now));
         }
-        let (reports, next) = self.report(slot, cx.config.message_bytes_max);
+        let (reports, next) = self.collect_reports(slot, cx.config.message_bytes_max);
         if next.is_some() {
             cx.note(PROMISE_IN_PARTS, None);
         }
         let base = self.slots.base();
-        // Leaves once the promise and every reported vote are durable.
+        // Sent once the promise and every reported vote are durable.
         cx.send(ReplicaSet::one(from), Message::Promise { ballot, from: slot, reports, next, base });
     }
 
-    /// The votes and decisions from a slot on, up to `bytes_max` but at least one, and where the next part begins.
-    fn report(&self, from: u64, bytes_max: usize) -> (Vec<Report>, Option<u64>) {
+    /// Returns the votes and decisions starting at `from`, up to `bytes_max` but at least one, and the first slot of the next part.
+    fn collect_reports(&self, from: u64, bytes_max: usize) -> (Vec<SlotReport>, Option<u64>) {
         let (mut reports, mut bytes) = (Vec::new(), 0);
         for (slot, kept) in self.slots.iter_from(from) {
             let (ballot, value) = match kept {
@@ -74,80 +74,80 @@ impl MultiPaxos {
             if bytes > bytes_max && !reports.is_empty() {
                 return (reports, Some(slot));
             }
-            reports.push(Report { slot, ballot, value: Value::clone(value) });
+            reports.push(SlotReport { slot, ballot, value: Value::clone(value) });
         }
         (reports, None)
     }
 
-    /// An acceptor has promised the ballot and reports its votes.
-    pub(super) fn promised_by(
+    /// Records one part of an acceptor's promise.
+    pub(super) fn handle_promise(
         &mut self,
         from: ReplicaId,
         ballot: Ballot,
         slot: u64,
-        reports: Vec<Report>,
+        reports: Vec<SlotReport>,
         (next, base): (Option<u64>, u64),
         cx: &mut Context<Self>,
     ) {
         let Role::Candidate(candidate) = &mut self.role else { return };
-        if ballot != self.promised || candidate.next(from) != Some(slot) {
+        if ballot != self.promised || candidate.next_slot_for(from) != Some(slot) {
             return;
         }
-        candidate.answers.insert(from, Answer { next, base });
-        candidate.progressed = cx.now;
-        candidate.top = reports.last().map_or(candidate.top, |last| candidate.top.max(last.slot + 1));
+        candidate.promises.insert(from, PromiseProgress { next, base });
+        candidate.last_progress = cx.now;
+        candidate.reported_end = reports.last().map_or(candidate.reported_end, |last| candidate.reported_end.max(last.slot + 1));
         let mut learned = Vec::new();
-        for Report { slot, ballot, value } in reports {
+        for SlotReport { slot, ballot, value } in reports {
             match ballot {
                 _ if self.slots.is_decided(slot) => {}
-                Some(ballot) => candidate.take(slot, ballot, value),
+                Some(ballot) => candidate.record_vote(slot, ballot, value),
                 None => learned.push((slot, Arc::new(value))),
             }
         }
         for (slot, value) in learned {
             if self.slots.decide(slot, Arc::clone(&value)) {
                 cx.note(LEARNED_IN_PHASE_1, Some(Instance::slot(slot)));
-                self.settle(slot, &value, cx);
+                self.deliver_decision(slot, &value, cx);
             }
         }
-        self.extend_timeout(cx);
+        self.reset_election_timer(cx);
         if next.is_some() {
-            return self.prepare(ReplicaSet::one(from), cx);
+            return self.send_prepare(ReplicaSet::one(from), cx);
         }
         if base > self.slots.decided() {
-            self.fetch_from(from, base, cx);
+            self.fetch_snapshot_from(from, base, cx);
         }
-        self.count_promises(cx);
+        self.check_promise_quorum(cx);
     }
 
-    /// Becomes the leader if a quorum has promised and reported everything, and this replica lacks nothing that one of them has truncated.
-    pub(super) fn count_promises(&mut self, cx: &mut Context<Self>) {
+    /// Becomes the leader if a quorum has promised and reported completely, and this replica has every slot that one of them has compacted.
+    pub(super) fn check_promise_quorum(&mut self, cx: &mut Context<Self>) {
         let Role::Candidate(candidate) = &mut self.role else { return };
-        let enough = cx.config.quorums.is_quorum(Phase::Prepare, candidate.done());
-        if !enough || candidate.base().is_some_and(|(_, base)| base > self.slots.decided()) {
+        let has_quorum = cx.config.quorums.is_quorum(Phase::Prepare, candidate.complete_voters());
+        if !has_quorum || candidate.highest_base().is_some_and(|(_, base)| base > self.slots.decided()) {
             return;
         }
         if candidate.transfer {
             cx.note(TRANSFERRED, None);
         }
-        let (votes, top) = (std::mem::take(&mut candidate.votes), candidate.top);
-        self.lead(votes, top, cx);
+        let (votes, reported_end) = (std::mem::take(&mut candidate.votes), candidate.reported_end);
+        self.become_leader(votes, reported_end, cx);
     }
 
-    /// What the new leader proposes first. In every slot below `top` it is the value of the highest vote (PMS §2.2: highest by the ballot
-    /// of the vote). Where no vote was reported it is a no-op, since nothing was chosen there and nothing can be any more.
-    pub(super) fn bring_up(
+    /// The new leader's first proposals. Each slot below `reported_end` gets the value of the vote with the highest ballot (Paxos Made
+    /// Simple §2.2). A slot without a reported vote gets a no-op, because no value was or can still be chosen there.
+    pub(super) fn recovered_proposals(
         &self,
         mut votes: BTreeMap<u64, (Ballot, Arc<Value>)>,
-        top: u64,
+        reported_end: u64,
         cx: &mut Context<Self>,
     ) -> Vec<(u64, Arc<Value>)> {
-        let undecided = (self.slots.decided()..top).filter(|&slot| !self.slots.is_decided(slot));
+        let undecided = (self.slots.decided()..reported_end).filter(|&slot| !self.slots.is_decided(slot));
         let mut proposals = Vec::new();
         for slot in undecided {
             let value = match votes.remove(&slot) {
                 Some((_, value)) => {
-                    cx.note(PROPOSED_AGAIN, Some(Instance::slot(slot)));
+                    cx.note(REPROPOSED, Some(Instance::slot(slot)));
                     value
                 }
                 None => Arc::new(Value::Noop),
@@ -157,18 +157,18 @@ impl MultiPaxos {
         proposals
     }
 
-    /// If the candidate waits for a snapshot, asks for it again.
-    pub(super) fn fetch_for_candidate(&self, cx: &mut Context<Self>) {
+    /// Re-requests the snapshot that the candidate is waiting for, if any.
+    pub(super) fn fetch_snapshot_as_candidate(&self, cx: &mut Context<Self>) {
         let Role::Candidate(candidate) = &self.role else { return };
-        if let Some((from, base)) = candidate.base().filter(|&(_, base)| base > self.slots.decided()) {
-            self.fetch_from(from, base, cx);
+        if let Some((from, base)) = candidate.highest_base().filter(|&(_, base)| base > self.slots.decided()) {
+            self.fetch_snapshot_from(from, base, cx);
         }
     }
 }
 
-/// Whether the answer is well-formed: its slots are in order and within bounds, its votes lie below the ballot, and the next part begins
+/// Whether a promise is well-formed: its slots are ordered and within bounds, its votes are below the ballot, and the next part begins
 /// after this one.
-pub(super) fn in_order(ballot: Ballot, from: u64, reports: &[Report], (next, base): (Option<u64>, u64)) -> bool {
+pub(super) fn is_valid_promise(ballot: Ballot, from: u64, reports: &[SlotReport], (next, base): (Option<u64>, u64)) -> bool {
     let mut at = from.max(base);
     for report in reports {
         let near = report.slot.checked_sub(at).is_some_and(|gap| gap <= SPAN_MAX);

@@ -1,58 +1,58 @@
-//! What a leader knows about one voter, and which messages to it are unanswered.
+//! The leader's replication progress for one voter, including its in-flight messages.
 
 use concur_core::{ReplicaId, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How many `Accept`s to one acceptor may be unanswered.
+/// The maximum number of in-flight `Accept`s per acceptor.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// What a leader knows about one voter.
+/// The leader's view of one voter.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Progress {
     /// The voter.
     pub(super) id: ReplicaId,
-    /// The first slot to send next, for the first time or again.
+    /// The next slot to send or resend.
     pub(super) next: u64,
     /// The voter knows every decision below this slot.
     pub(super) decided: u64,
-    /// When the leader last heard it.
-    pub(super) heard: Time,
-    /// The last round of heartbeats that it answered.
-    pub(super) answered: u64,
-    /// How many messages may be unanswered: one after a loss, then twice as many after each answer.
+    /// The time of the voter's last response.
+    pub(super) last_contact: Time,
+    /// The last heartbeat round that the voter acknowledged.
+    pub(super) heartbeat_round: u64,
+    /// The limit on in-flight messages: one after a loss, doubling with each response.
     window: usize,
-    /// The unanswered messages.
-    pub(super) in_flight: VecDeque<Flight>,
+    /// The unacknowledged messages, oldest first.
+    pub(super) in_flight: VecDeque<InflightAccept>,
 }
 
-/// An unanswered message.
+/// An unacknowledged `Accept`.
 #[derive(Debug, Clone, Copy, Hash)]
-pub(super) struct Flight {
+pub(super) struct InflightAccept {
     pub(super) first: u64,
     pub(super) end: u64,
-    pub(super) since: Time,
+    pub(super) sent_at: Time,
 }
 
 impl Progress {
-    /// The start of a ballot: the leader knows nothing about the voter and has to send everything.
+    /// The progress at the start of a ballot, when nothing is known about the voter and everything must be sent.
     pub(super) fn new(id: ReplicaId, now: Time) -> Self {
-        Self { id, next: 0, decided: 0, heard: now, answered: 0, window: IN_FLIGHT_MAX, in_flight: VecDeque::new() }
+        Self { id, next: 0, decided: 0, last_contact: now, heartbeat_round: 0, window: IN_FLIGHT_MAX, in_flight: VecDeque::new() }
     }
 
-    /// Unanswered messages may be lost: sends them again, one at a time at first.
+    /// Assumes that the in-flight messages are lost, and resends them, initially one at a time.
     pub(super) fn probe(&mut self) {
         self.next = 0;
         self.window = 1;
         self.in_flight.clear();
     }
 
-    pub(super) fn ready(&self) -> bool {
+    pub(super) fn can_send(&self) -> bool {
         self.in_flight.len() < self.window
     }
 
-    /// The voter has answered for these slots.
-    pub(super) fn answered(&mut self, first: u64, end: u64) {
+    /// Records that the voter has acknowledged these slots.
+    pub(super) fn record_accepted(&mut self, first: u64, end: u64) {
         let before = self.in_flight.len();
         self.in_flight.retain(|flight| flight.first < first || flight.end > end);
         if self.in_flight.len() < before {
@@ -60,11 +60,11 @@ impl Progress {
         }
     }
 
-    pub(super) fn has_answered_below(&self, slot: u64) -> bool {
+    pub(super) fn has_acknowledged_below(&self, slot: u64) -> bool {
         self.next >= slot && self.in_flight.iter().all(|flight| flight.first >= slot)
     }
 
-    pub(super) fn overdue(&self, now: Time, after: Duration) -> bool {
-        self.in_flight.iter().any(|flight| now.since(flight.since) >= after)
+    pub(super) fn is_overdue(&self, now: Time, timeout: Duration) -> bool {
+        self.in_flight.iter().any(|flight| now.since(flight.sent_at) >= timeout)
     }
 }

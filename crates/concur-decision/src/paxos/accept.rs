@@ -1,42 +1,48 @@
-//! Phase 2: the proposer puts to the vote what phase 1 found, or its own value if phase 1 found none.
+//! Phase 2: the proposer proposes the value found in phase 1, or its own value if there was none.
 
-use super::messages::{Message, Proposal, Record, SLOTS_MAX, Stretch, each, push};
-use super::prepare::Answers;
-use super::{FOUND, Paxos, Stage};
+use super::messages::{BallotRange, Message, Proposal, Record, SLOTS_MAX, iter_slots, push_slot};
+use super::prepare::ResponseBatch;
+use super::{FOUND_VALUE, Paxos, Stage};
 use crate::slots::Vote;
 use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::sync::Arc;
 
 impl Paxos {
-    /// A quorum has joined this replica's ballots in these slots. If a voter has voted there, that value may be decided, so it is proposed
-    /// again. Otherwise the replica proposes its own value or a no-op.
-    pub(super) fn begin_votes(&mut self, slots: Vec<u64>, cx: &mut Context<Self>) {
-        let (mut votes, mut asked) = (Vec::new(), Vec::new());
+    /// Starts phase 2 in slots where a quorum has promised this replica's ballot. A reported value may already be decided, so it is
+    /// re-proposed. Otherwise the replica proposes its own value or a no-op.
+    pub(super) fn start_accept(&mut self, slots: Vec<u64>, cx: &mut Context<Self>) {
+        let (mut votes, mut to_prepare) = (Vec::new(), Vec::new());
         for slot in slots {
-            let lead = self.leads.get_mut(&slot).expect("the caller found the slot under way");
-            let Stage::Prepare { best, .. } = &mut lead.stage else { continue };
-            let (ballot, best) = (lead.ballot, best.take());
-            let value = self.choose_value(slot, best.map(|(_, value)| value), &mut asked, cx);
-            let lead = self.leads.get_mut(&slot).expect("the slot was found above");
-            lead.next_stage(Stage::Accept { value: value.clone(), votes: ReplicaSet::EMPTY });
+            let driver = self.driven.get_mut(&slot).expect("the caller checked that the slot is driven");
+            let Stage::Prepare { highest_vote, .. } = &mut driver.stage else { continue };
+            let (ballot, best) = (driver.ballot, highest_vote.take());
+            let value = self.choose_value(slot, best.map(|(_, value)| value), &mut to_prepare, cx);
+            let driver = self.driven.get_mut(&slot).expect("the slot was found above");
+            driver.next_stage(Stage::Accept { value: value.clone(), votes: ReplicaSet::EMPTY });
             votes.push((slot, ballot, value));
         }
-        for message in requests(votes, cx.config.message_bytes_max) {
-            // The ballot is durable, so no later run of this replica uses it for another value. Therefore the request need not wait for the
-            // replica's own vote, which it casts when the request reaches itself.
+        for message in accept_messages(votes, cx.config.message_bytes_max) {
+            // The ballot is durable, so it is never reused for another value after a restart. The request therefore need not wait for this
+            // replica's own vote, which is cast when its own copy of the request arrives.
             cx.solicit(Phase::Accept, 0, message);
         }
-        self.ask(asked, 0, cx);
+        self.send_prepare(to_prepare, 0, cx);
     }
 
     /// The value to propose in a slot after phase 1.
-    fn choose_value(&mut self, slot: u64, best: Option<Arc<Value>>, asked: &mut Vec<Stretch>, cx: &mut Context<Self>) -> Arc<Value> {
-        let own = self.own.get_mut(&slot);
+    fn choose_value(
+        &mut self,
+        slot: u64,
+        best: Option<Arc<Value>>,
+        to_prepare: &mut Vec<BallotRange>,
+        cx: &mut Context<Self>,
+    ) -> Arc<Value> {
+        let own = self.local_values.get_mut(&slot);
         match (best, own) {
             (None, Some(own)) => {
                 own.offered = true;
                 let value = Arc::clone(&own.value);
-                self.pass_over_below(slot, asked, cx);
+                self.skip_unused_below(slot, to_prepare, cx);
                 value
             }
             (None, None) => Arc::new(Value::Noop),
@@ -45,76 +51,76 @@ impl Paxos {
                 best
             }
             (Some(best), own) => {
-                cx.note(FOUND, Some(Instance::slot(slot)));
+                cx.note(FOUND_VALUE, Some(Instance::slot(slot)));
                 if own.is_some_and(|own| !own.offered) {
-                    self.move_on(slot, cx);
+                    self.reassign_value(slot, cx);
                 }
                 best
             }
         }
     }
 
-    /// Votes for values unless a higher ballot was joined; the vote joins the ballot too (Paxos Made Simple §2.2, phase 2b).
-    pub(super) fn vote(&mut self, from: ReplicaId, noops: &[Stretch], proposals: Vec<Proposal>, cx: &mut Context<Self>) {
-        let (mut answers, mut passed) = (Answers::default(), Vec::new());
-        let nothing = Arc::new(Value::Noop);
-        for (slot, ballot) in each(noops) {
-            if self.vote_once(slot, ballot, &nothing, &mut answers, cx) {
-                push(&mut passed, slot, ballot);
+    /// Accepts values unless a higher ballot was promised; a vote also promises its ballot (Paxos Made Simple §2.2, phase 2b).
+    pub(super) fn handle_accept(&mut self, from: ReplicaId, noops: &[BallotRange], proposals: Vec<Proposal>, cx: &mut Context<Self>) {
+        let (mut responses, mut accepted_noops) = (ResponseBatch::default(), Vec::new());
+        let noop = Arc::new(Value::Noop);
+        for (slot, ballot) in iter_slots(noops) {
+            if self.accept_slot(slot, ballot, &noop, &mut responses, cx) {
+                push_slot(&mut accepted_noops, slot, ballot);
             }
         }
-        if !passed.is_empty() {
-            cx.persist(Record::Passed { stretches: passed });
+        if !accepted_noops.is_empty() {
+            cx.persist(Record::AcceptedNoops { ranges: accepted_noops });
         }
         for Proposal { slot, vote: Vote { ballot, value } } in proposals {
             let value = Arc::new(value);
-            if self.vote_once(slot, ballot, &value, &mut answers, cx) {
-                cx.persist(Record::Voted { slot, vote: Vote { ballot, value: Value::clone(&value) } });
+            if self.accept_slot(slot, ballot, &value, &mut responses, cx) {
+                cx.persist(Record::Accepted { slot, vote: Vote { ballot, value: Value::clone(&value) } });
             }
         }
-        answers.send(from, &self.slots, cx);
-        self.wake(cx);
+        responses.send(from, &self.slots, cx);
+        self.start_ticking(cx);
     }
 
-    /// Votes in one slot; true if the vote has to be recorded. A repeated request gets the same answer.
-    fn vote_once(&mut self, slot: u64, ballot: Ballot, value: &Arc<Value>, answers: &mut Answers, cx: &Context<Self>) -> bool {
-        if !self.may_answer(slot, ballot, answers, cx) {
+    /// Accepts a value in one slot. Returns true if the vote must be persisted. A duplicate request gets the same response.
+    fn accept_slot(&mut self, slot: u64, ballot: Ballot, value: &Arc<Value>, responses: &mut ResponseBatch, cx: &Context<Self>) -> bool {
+        if !self.admits_ballot(slot, ballot, responses, cx) {
             return false;
         }
         let before = self.slots.vote(slot).filter(|(before, _)| *before == ballot).map(|(_, before)| before == value);
         match before {
-            Some(false) => return false, // A ballot stands for one value, so no correct replica sent this.
+            Some(false) => return false, // A ballot has one value, so no correct replica sent this.
             Some(true) => {}
             None => self.slots.accept(slot, ballot, Arc::clone(value)),
         }
-        self.voted = self.voted.max(slot + 1);
-        push(&mut answers.voted, slot, ballot);
+        self.voted_below = self.voted_below.max(slot + 1);
+        push_slot(&mut responses.voted, slot, ballot);
         before.is_none()
     }
 
-    /// A voter has voted. A value is decided once a quorum has voted for it at one ballot.
-    pub(super) fn count_votes(&mut self, from: ReplicaId, voted: &[Stretch], cx: &mut Context<Self>) {
+    /// Counts a voter's votes. A value is decided once a quorum has accepted it at one ballot.
+    pub(super) fn handle_accepted(&mut self, from: ReplicaId, voted: &[BallotRange], cx: &mut Context<Self>) {
         let mut chosen = Vec::new();
-        for stretch in voted {
-            for (&slot, lead) in self.leads.range_mut(stretch.slots()).filter(|(_, lead)| lead.ballot == stretch.ballot) {
-                if let Stage::Accept { value, votes } = &mut lead.stage {
+        for range in voted {
+            for (&slot, driver) in self.driven.range_mut(range.slots()).filter(|(_, driver)| driver.ballot == range.ballot) {
+                if let Stage::Accept { value, votes } = &mut driver.stage {
                     votes.insert(from);
                     if cx.config.quorums.is_quorum(Phase::Accept, *votes) {
-                        chosen.push((slot, lead.ballot, Arc::clone(value)));
+                        chosen.push((slot, driver.ballot, Arc::clone(value)));
                     }
                 }
             }
         }
-        self.announce(chosen, cx);
+        self.broadcast_decisions(chosen, cx);
     }
 }
 
-/// Requests to vote, each of at most `bytes_max`.
-pub(super) fn requests(votes: Vec<(u64, Ballot, Arc<Value>)>, bytes_max: usize) -> Vec<Message> {
+/// Packs proposals into `Accept` messages of at most `bytes_max` each.
+pub(super) fn accept_messages(votes: Vec<(u64, Ballot, Arc<Value>)>, bytes_max: usize) -> Vec<Message> {
     let (mut out, mut noops, mut proposals, mut slots, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0, 0);
     for (slot, ballot, value) in votes {
         if value.is_noop() {
-            push(&mut noops, slot, ballot);
+            push_slot(&mut noops, slot, ballot);
             slots += 1;
             if slots == SLOTS_MAX {
                 out.push(Message::Accept { noops: std::mem::take(&mut noops), proposals: std::mem::take(&mut proposals) });

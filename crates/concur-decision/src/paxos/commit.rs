@@ -1,102 +1,103 @@
-//! Commit: a slot is decided, the proposer tells everyone, and the replica hands the decision to execution.
+//! Commit: the proposer broadcasts a decision, and each replica delivers it to execution.
 
-use super::messages::{Known, Message, Record, Stretch, each, push};
-use super::prepare::Answers;
-use super::propose::is_turn;
-use super::{DECIDED, FILLED, FINISHED, LEARNED, Paxos};
+use super::messages::{BallotRange, Decision, Message, Record, iter_slots, push_slot};
+use super::prepare::ResponseBatch;
+use super::proposal::is_own_turn;
+use super::{DECIDED, HOLE_FILLED, HOLE_RECOVERED, LEARNED, Paxos};
 use concur_core::{Ballot, Context, Instance, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 impl Paxos {
-    /// Tells everyone the decisions. A quorum has voted for them durably, so the message waits for no record. It names only the ballots:
-    /// nearly every replica has voted there, even if its answer is still on its way, and so has the value. A replica without the value asks
-    /// for it. So each value crosses a link once.
-    pub(super) fn announce(&mut self, decided: Vec<(u64, Ballot, Arc<Value>)>, cx: &mut Context<Self>) {
+    /// Broadcasts decisions. A quorum has durably accepted them, so the message waits for no record. It carries only the ballots: nearly
+    /// every replica has voted, even if its response is still in flight, and so has the value. A replica that lacks a value requests it.
+    /// Each value thus crosses a link only once.
+    pub(super) fn broadcast_decisions(&mut self, decided: Vec<(u64, Ballot, Arc<Value>)>, cx: &mut Context<Self>) {
         let mut chosen = Vec::new();
         for (slot, ballot, value) in decided {
             let at = Some(Instance::slot(slot));
             cx.note(DECIDED, at);
-            if self.leads.get(&slot).is_some_and(|lead| lead.hole) {
-                cx.note(if value.is_noop() { FILLED } else { FINISHED }, at);
+            if self.driven.get(&slot).is_some_and(|driver| driver.is_hole) {
+                cx.note(if value.is_noop() { HOLE_FILLED } else { HOLE_RECOVERED }, at);
             }
-            if is_turn(slot, cx) && self.own.get(&slot).is_some_and(|own| own.value == value) {
-                self.turns.won();
+            if is_own_turn(slot, cx) && self.local_values.get(&slot).is_some_and(|own| own.value == value) {
+                self.slot_picker.record_won_turn();
             }
-            push(&mut chosen, slot, ballot);
-            self.settle(slot, value, cx);
+            push_slot(&mut chosen, slot, ballot);
+            self.learn_decision(slot, value, cx);
         }
         if !chosen.is_empty() {
             cx.send_after(Ticket(0), cx.config.others(), Message::Decided { chosen, values: Vec::new() });
         }
     }
 
-    /// A peer says that these slots are decided. That is final, whatever ballot this replica has joined.
-    pub(super) fn told(&mut self, from: ReplicaId, chosen: &[Stretch], values: Vec<Known>, cx: &mut Context<Self>) {
-        let mut needs_snapshot = Vec::new();
-        for (slot, ballot) in each(chosen).filter(|(slot, _)| !self.slots.is_decided(*slot)).collect::<Vec<_>>() {
+    /// Learns decisions from a peer. A decision is final regardless of the ballot that this replica has promised.
+    pub(super) fn handle_decided(&mut self, from: ReplicaId, chosen: &[BallotRange], values: Vec<Decision>, cx: &mut Context<Self>) {
+        let mut missing = Vec::new();
+        for (slot, ballot) in iter_slots(chosen).filter(|(slot, _)| !self.slots.is_decided(*slot)).collect::<Vec<_>>() {
             // Once a value is chosen at a ballot, every vote at a higher one is for the same value (Paxos Made Simple §2.2, P2b).
             match self.slots.vote(slot).filter(|(voted, _)| *voted >= ballot).map(|(_, value)| Arc::clone(value)) {
-                Some(value) => self.settle(slot, value, cx),
+                Some(value) => self.learn_decision(slot, value, cx),
                 None => {
-                    self.slots.hear_of(slot + 1);
-                    push(&mut needs_snapshot, slot, ballot);
+                    self.slots.observe_slots_below(slot + 1);
+                    push_slot(&mut missing, slot, ballot);
                 }
             }
         }
-        for Known { slot, value } in values {
+        for Decision { slot, value } in values {
             if !self.slots.is_decided(slot) {
                 cx.note(LEARNED, Some(Instance::slot(slot)));
             }
-            self.settle(slot, Arc::new(value), cx);
+            self.learn_decision(slot, Arc::new(value), cx);
         }
-        if !needs_snapshot.is_empty() {
-            // A question promises nothing.
-            cx.send_after(Ticket(0), ReplicaSet::one(from), Message::Lacking { chosen: needs_snapshot });
+        if !missing.is_empty() {
+            // A request makes no promise.
+            cx.send_after(Ticket(0), ReplicaSet::one(from), Message::ValueRequest { chosen: missing });
         }
-        self.wake(cx);
+        self.start_ticking(cx);
     }
 
-    /// A peer asks for decisions in slots where it did not vote.
-    pub(super) fn tell(&self, to: ReplicaId, chosen: &[Stretch], cx: &mut Context<Self>) {
-        let mut answers = Answers::default();
-        for (slot, _) in each(chosen) {
+    /// Sends a peer the decided values of slots in which it did not vote.
+    pub(super) fn handle_value_request(&self, to: ReplicaId, chosen: &[BallotRange], cx: &mut Context<Self>) {
+        let mut responses = ResponseBatch::default();
+        for (slot, _) in iter_slots(chosen) {
             match self.slots.value(slot) {
-                Some(value) => answers.add_decided(slot, value, cx.config.message_bytes_max),
-                None if slot < self.slots.base() => answers.add_forgotten(),
+                Some(value) => responses.add_decided(slot, value, cx.config.message_bytes_max),
+                None if slot < self.slots.base() => responses.add_compacted(),
                 None => {}
             }
         }
-        answers.send(to, &self.slots, cx);
+        responses.send(to, &self.slots, cx);
     }
 
     /// Learns the decision of a slot.
-    fn settle(&mut self, slot: u64, value: Arc<Value>, cx: &mut Context<Self>) {
+    fn learn_decision(&mut self, slot: u64, value: Arc<Value>, cx: &mut Context<Self>) {
         let voted_for = self.slots.vote(slot).is_some_and(|(_, voted)| *voted == value);
         if self.slots.decide(slot, Arc::clone(&value)) {
-            // No message waits for this record; it only saves a question after a restart.
+            // No message waits for this record; it only avoids a catch-up request after a restart.
             cx.persist(if voted_for { Record::Chosen { slot } } else { Record::Decided { slot, value: Value::clone(&value) } });
-            self.settled(slot, &value, cx);
+            self.deliver_decision(slot, &value, cx);
         }
     }
 
-    /// Hands a new decision to execution and ends whatever was under way for the slot.
-    pub(super) fn settled(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) {
-        self.voted = self.voted.max(slot + 1);
-        self.leads.remove(&slot);
+    /// Delivers a new decision to execution and stops all work in progress on the slot.
+    pub(super) fn deliver_decision(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) {
+        self.voted_below = self.voted_below.max(slot + 1);
+        self.driven.remove(&slot);
         self.watches.remove(&slot);
-        self.settle_own(slot, value, cx);
+        self.resolve_local_value(slot, value, cx);
         cx.decide(Instance::slot(slot), Value::clone(value), ());
     }
 
-    /// This replica's value was decided in this slot, or in another than it waited for, or lost its slot to another value.
-    fn settle_own(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) {
-        if self.own.get(&slot).is_some_and(|own| own.value != *value) {
-            self.move_on(slot, cx);
+    /// Updates the locally submitted values after a decision: a value may have won this slot, won a slot other than the one it was waiting
+    /// for, or lost its slot.
+    fn resolve_local_value(&mut self, slot: u64, value: &Arc<Value>, cx: &mut Context<Self>) {
+        if self.local_values.get(&slot).is_some_and(|own| own.value != *value) {
+            self.reassign_value(slot, cx);
         }
         let Some(id) = value.id() else { return };
         if let Some(elsewhere) = self.proposed.remove(&id) {
-            self.own.remove(&elsewhere);
-            self.moving.retain(|moving| moving.id() != Some(id));
+            self.local_values.remove(&elsewhere);
+            self.unassigned.retain(|moving| moving.id() != Some(id));
         }
     }
 }

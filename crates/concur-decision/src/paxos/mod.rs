@@ -1,4 +1,4 @@
-//! Classic Paxos without a leader: a replica that has a value to propose runs both phases in a slot of its choice.
+//! Classic leaderless Paxos: a replica with a value to propose runs both phases in a slot of its choice.
 //!
 //! The protocol is that of Leslie Lamport, "The Part-Time Parliament" (1998) §2-3 and "Paxos Made Simple" (2001) §2.
 //!
@@ -6,97 +6,96 @@
 //! | --- | --- | --- |
 //! | slot | instance | decree number |
 //! | ballot | proposal number | ballot number |
-//! | join a ballot | promise | |
 //! | voter | acceptor and learner | priest |
 //! | `Prepare`, `Promise` | phase 1a, 1b | NextBallot, LastVote |
 //! | `Accept`, `Accepted` | phase 2a, 2b | BeginBallot, Voted |
 //! | `Decided` | | Success |
 //!
-//! How it works.
+//! **How it works.**
 //!
-//! 1. Phase 1: a proposer joins a ballot of its own in a slot, durably, and asks the others to join it. Each voter that joins says how it
-//!    last voted there.
-//! 2. Phase 2: once a quorum has joined, the proposer puts the value of the highest vote to the vote. If nobody has voted, it is free to
-//!    propose its own value.
-//! 3. A value is decided once a quorum votes for it at one ballot. Every later phase 1 finds it, because quorums of the two phases share a
-//!    voter. Then the proposer tells everyone.
+//! 1. Phase 1: a proposer durably promises one of its own ballots in a slot, and requests the same promise from the other voters. Each
+//!    promise reports the voter's last vote in the slot.
+//! 2. Phase 2: with a quorum of promises, the proposer proposes the value of the highest vote. If there are no votes, it is free to propose
+//!    its own value.
+//! 3. A value is decided once a quorum accepts it at one ballot. Every later phase 1 finds it, because the quorums of the two phases
+//!    intersect. The proposer then broadcasts the decision.
 //!
-//! Promises and votes are durable before they are answered; the proposer answers itself by messages too. Slots are decided independently,
-//! several at a time, and applied in order.
+//! Promises and votes are durable before the response is sent; the proposer also responds to itself through messages. Slots are decided
+//! independently and concurrently, and applied in order.
 //!
-//! **No leader.** The papers elect a president, or a distinguished proposer, who runs phase 1 once for all slots, so that proposers do not
-//! outbid each other. That is Multi-Paxos, which has its own folder. Here every value pays for phase 1, and any replica proposes at any
-//! time. Turns keep contention low (`propose`); where two proposers still meet, one gives way (`recover`). A value that loses its slot
-//! moves to another one; in the end it is decided, or refused as lost.
+//! **No leader.** The papers elect a president, or distinguished proposer, that runs phase 1 once for all slots so that proposers do not
+//! preempt each other. That is Multi-Paxos, which has its own module. Here every value pays for phase 1, and any replica may propose at any
+//! time. Round-robin slot assignment keeps contention low (see `proposal`); when two proposers still collide, one backs off (see
+//! `recovery`). A value that loses its slot moves to another, and is eventually decided or rejected as lost.
 //!
-//! **Restart.** A ballot is recorded before it is used, and a later run uses a higher one, so no ballot ever stands for two values. A new
-//! run resumes nothing: it finishes the undecided slots in its records like those of any other replica.
+//! **Restarts.** A ballot is persisted before it is used, and a restarted replica uses a higher one, so no ballot ever has two values. A
+//! restarted replica resumes nothing: it recovers the undecided slots in its records like those of any other replica.
 //!
-//! - `propose`: the choice of a slot, the unused slots below it, the start of phase 1.
+//! - `proposal`: choosing a slot, filling the unused slots below it, starting phase 1.
 //! - `prepare`: phase 1 at the voters, and counting their promises.
 //! - `accept`: phase 2.
-//! - `commit`: telling and learning decisions.
-//! - `recover`: refusals, waiting, finishing slots that others left.
-//! - `read`: which slots a read must wait for.
-//! - `learn`: catch-up and installed snapshots.
-//! - `pace`: the heartbeat and retries.
+//! - `commit`: broadcasting and learning decisions.
+//! - `recovery`: rejections, backoff, recovering abandoned slots.
+//! - `quorum_read`: the slots that a read must wait for.
+//! - `catch_up`: missed decisions and installed snapshots.
+//! - `heartbeat`: the tick and retransmission.
 //! - `restart`: records.
 //!
-//! What it does not do: leases, membership (epochs replace §3.3.4 of the first paper), batching of proposals, retry of refused ones.
+//! Out of scope: leases, membership (epochs replace §3.3.4 of the first paper), batching, and retrying rejected proposals.
 
 mod accept;
+mod catch_up;
 mod commit;
-mod learn;
+mod heartbeat;
 mod messages;
-mod pace;
 mod prepare;
-mod propose;
-mod read;
-mod recover;
+mod proposal;
+mod quorum_read;
+mod recovery;
 mod restart;
 
-pub use messages::{Known, Message, Proposal, Record, Refusal, Stretch, Timer, Voted};
+pub use messages::{BallotRange, Decision, Message, Proposal, Record, Rejection, ReportedVote, Timer};
 
-use crate::slots::{Peers, Reads, Slots};
+use crate::slots::{PeerTracker, QuorumReads, Slots};
 use concur_core::{
     Ballot, BatchId, Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet,
     Traits, Value,
 };
 use messages::SLOTS_MAX;
-use propose::Turns;
-use recover::Watch;
+use proposal::SlotPicker;
+use recovery::Watch;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// One voter of classic Paxos in one epoch.
+/// A classic Paxos voter in one epoch.
 ///
-/// Assertions in this folder check that the ballot joined in a slot never falls, that this replica uses a ballot for one value only, and
-/// that no slot is decided twice, differently.
+/// Assertions in this module check that a slot's promised ballot never decreases, that this replica uses a ballot for only one value, and
+/// that no slot is decided with two different values.
 #[derive(Debug, Clone, Hash)]
 pub struct Paxos {
-    /// The ballots joined, votes and decisions.
+    /// The promises, votes and decisions.
     slots: Slots,
-    /// One more than the last slot with a vote or a decision.
-    voted: u64,
-    /// The applied state ends before the first slot kept, so the replica needs a snapshot from a peer.
+    /// One past the last slot with a vote or a decision.
+    voted_below: u64,
+    /// Whether the applied state ends before the first retained slot, so that a snapshot from a peer is needed.
     needs_snapshot: bool,
     /// The other voters' progress.
-    peers: Peers,
+    peers: PeerTracker,
     /// The reads that wait for a quorum.
-    reads: Reads,
-    /// What the choice of the next slot depends on.
-    turns: Turns,
+    reads: QuorumReads,
+    /// The state for choosing the next slot.
+    slot_picker: SlotPicker,
     /// The slots that this replica drives to a decision.
-    leads: BTreeMap<u64, Lead>,
-    /// The undecided slots that it waits for, or in which it was outbid.
+    driven: BTreeMap<u64, DrivenSlot>,
+    /// The undecided slots that this replica is waiting for, or in which it was preempted.
     watches: BTreeMap<u64, Watch>,
-    /// The undecided values submitted here, by the slot that each waits for; at most `window_max`.
-    own: BTreeMap<u64, Own>,
+    /// The undecided values submitted to this replica, by assigned slot; at most `window_max`.
+    local_values: BTreeMap<u64, LocalValue>,
     /// The slots of the same values, by id.
     proposed: BTreeMap<BatchId, u64>,
-    /// This replica's values that need another slot; empty at the end of each step.
-    moving: VecDeque<Arc<Value>>,
-    /// For how many ticks this replica lets others go first in the gaps that it notices in this tick.
+    /// Local values that need a slot; empty at the end of each step.
+    unassigned: VecDeque<Arc<Value>>,
+    /// The random extra delay, in ticks, before this replica recovers the holes that it finds in this tick.
     stagger: Option<u32>,
     ticking: bool,
     leaving: bool,
@@ -104,59 +103,59 @@ pub struct Paxos {
 
 /// A slot that this replica drives, at one ballot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Lead {
+struct DrivenSlot {
     pub(super) ballot: Ballot,
     pub(super) stage: Stage,
-    /// The voters that have joined a higher ballot.
-    refused: ReplicaSet,
+    /// The voters that have promised a higher ballot.
+    rejected_by: ReplicaSet,
     /// The highest round among those ballots.
-    seen: u64,
-    /// For how many ticks this stage has lasted.
+    highest_round: u64,
+    /// Ticks spent in this stage.
     pub(super) ticks: u32,
-    /// How often this replica has tried before.
+    /// The number of previous attempts by this replica.
     pub(super) attempts: u32,
     /// Whether other replicas left the slot undecided.
-    hole: bool,
+    is_hole: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Stage {
-    /// Phase 1: the voters that joined, and the highest vote that they reported.
-    Prepare { answers: ReplicaSet, best: Option<(Ballot, Arc<Value>)> },
-    /// Phase 2: the voters that voted for the value.
+    /// Phase 1: the voters that promised, and the highest vote that they reported.
+    Prepare { responders: ReplicaSet, highest_vote: Option<(Ballot, Arc<Value>)> },
+    /// Phase 2: the voters that accepted the value.
     Accept { value: Arc<Value>, votes: ReplicaSet },
 }
 
-/// A value submitted here, in the slot that it waits for.
+/// A locally submitted value that is assigned to a slot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Own {
+struct LocalValue {
     value: Arc<Value>,
-    /// Whether it was put to the vote there. Then it may be decided there, whoever drives the slot.
+    /// Whether it was proposed in phase 2 of that slot. If so, it may be decided there by any replica that drives the slot.
     offered: bool,
 }
 
-impl Lead {
+impl DrivenSlot {
     fn new(ballot: Ballot, attempts: u32) -> Self {
-        let stage = Stage::Prepare { answers: ReplicaSet::EMPTY, best: None };
-        Self { ballot, stage, refused: ReplicaSet::EMPTY, seen: 0, ticks: 0, attempts, hole: false }
+        let stage = Stage::Prepare { responders: ReplicaSet::EMPTY, highest_vote: None };
+        Self { ballot, stage, rejected_by: ReplicaSet::EMPTY, highest_round: 0, ticks: 0, attempts, is_hole: false }
     }
 
     fn next_stage(&mut self, stage: Stage) {
-        (self.stage, self.refused, self.ticks) = (stage, ReplicaSet::EMPTY, 0);
+        (self.stage, self.rejected_by, self.ticks) = (stage, ReplicaSet::EMPTY, 0);
     }
 }
 
 const DECIDED: &str = "decided";
-const FOUND: &str = "found another's value in phase 1";
-const REFUSED: &str = "ballot refused";
-const BACKED_OFF: &str = "duel backed off";
-const FILLED: &str = "hole finished with a no-op";
-const FINISHED: &str = "hole finished with a value";
-const PASSED_OVER: &str = "turn passed over";
+const FOUND_VALUE: &str = "found a peer's value in phase 1";
+const BALLOT_REJECTED: &str = "ballot rejected";
+const BACKED_OFF: &str = "backed off from a duel";
+const HOLE_FILLED: &str = "hole finished with a no-op";
+const HOLE_RECOVERED: &str = "hole finished with a value";
+const TURN_SKIPPED: &str = "unused turn skipped";
 const MOVED: &str = "own value moved to another slot";
 const LOST: &str = "own command lost";
-const LEARNED: &str = "learned by asking";
-const STATE_FETCHED: &str = "state fetched";
+const LEARNED: &str = "learned by catch-up";
+const SNAPSHOT_FETCHED: &str = "state fetched";
 const BARRIER_READ: &str = "barrier read";
 
 impl Protocol for Paxos {
@@ -176,23 +175,23 @@ impl Protocol for Paxos {
         one_ballot: false,
         delay: Delay::TwoRounds,
         delays: "4: two round trips to a majority, at any replica",
-        quorums: "a majority joins and a majority votes; other sizes and weights where a quorum of the one meets every one of the other",
-        reads: "a majority's answers: a round trip, then what it has voted on is decided and executed",
-        choose: "clients everywhere and modest load: any replica writes at the price of its own two round trips, and no loss of one is a pause \
-                 for those that go on; the smallest protocol to reason about",
-        avoid: "one round trip must do, or many replicas write fast at very different distances",
+        quorums: "a majority promises and a majority accepts; other sizes and weights if every phase 1 quorum intersects every phase 2 quorum",
+        reads: "quorum read: one round trip to a majority, then every slot that it has voted in is decided and applied",
+        choose: "clients are everywhere and load is modest: any replica writes in two round trips of its own, and a failed replica does \
+                 not pause the others; the simplest protocol to reason about",
+        avoid: "writes must take one round trip, or many replicas write at high rates over very different distances",
         transitions: &[
             DECIDED,
-            FOUND,
-            REFUSED,
+            FOUND_VALUE,
+            BALLOT_REJECTED,
             BACKED_OFF,
-            FILLED,
-            FINISHED,
-            PASSED_OVER,
+            HOLE_FILLED,
+            HOLE_RECOVERED,
+            TURN_SKIPPED,
             MOVED,
             LOST,
             LEARNED,
-            STATE_FETCHED,
+            SNAPSHOT_FETCHED,
             BARRIER_READ,
         ],
     };
@@ -206,12 +205,12 @@ impl Protocol for Paxos {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
             Input::Expired(Timer::Tick) => self.tick(cx),
-            Input::Wanted(instance) => self.want(instance, cx),
+            Input::Wanted(instance) => self.handle_wanted(instance, cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Installed(mark) => self.installed(&mark, cx),
+            Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.raise_floor(&frontier, cx),
-            Input::Peer(id, Health::Up) => self.peer_up(id, cx),
-            Input::Peer(id, Health::Down) => self.peer_down(id, cx),
+            Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
+            Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
             Input::Leave => self.leaving = true,
         }
     }
@@ -222,7 +221,7 @@ impl Protocol for Paxos {
 
     fn inspect(&self) -> Inspection {
         let (retained, retained_bytes) = self.slots.retained();
-        let open = self.slots.iter_from(self.slots.decided()).map(|(slot, _)| self.slots.joined(slot).round);
+        let open = self.slots.iter_from(self.slots.decided()).map(|(slot, _)| self.slots.promised(slot).round);
         Inspection {
             role: "replica",
             ballot: open.max().unwrap_or(0),
@@ -234,9 +233,9 @@ impl Protocol for Paxos {
                 ("decided below", self.slots.decided().to_string()),
                 ("known below", self.slots.known().to_string()),
                 ("base", self.slots.base().to_string()),
-                ("slots driven", self.leads.len().to_string()),
-                ("own values under way", self.own.len().to_string()),
-                ("turns reached ahead", self.turns.reach.to_string()),
+                ("slots driven", self.driven.len().to_string()),
+                ("own values pending", self.local_values.len().to_string()),
+                ("lookahead in turns", self.slot_picker.lookahead.to_string()),
             ],
         }
     }
@@ -246,55 +245,56 @@ impl Paxos {
     /// Dispatches a message; malformed messages are dropped.
     fn receive(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
         let voters = cx.config.voters();
-        if !voters.contains(from) || !voters.contains(cx.config.me) || !makes_sense(from, &message) {
+        if !voters.contains(from) || !voters.contains(cx.config.me) || !is_well_formed(from, &message) {
             return;
         }
-        self.peers.heard(from);
+        self.peers.record_contact(from);
         match message {
-            Message::Prepare { stretches } => self.promise(from, &stretches, cx),
-            Message::Promise { joined, votes } => self.count_promises(from, &joined, votes, cx),
-            Message::Accept { noops, proposals } => self.vote(from, &noops, proposals, cx),
-            Message::Accepted { voted } => self.count_votes(from, &voted, cx),
-            Message::Refused { refusals } => self.count_refusals(from, &refusals, cx),
-            Message::Decided { chosen, values } => self.told(from, &chosen, values, cx),
-            Message::Lacking { chosen } => self.tell(from, &chosen, cx),
-            Message::Learn(said) => self.hear(from, said, cx),
-            Message::Query { id } => self.bound(from, id, cx),
-            Message::Bound { id, voted } => self.count_bound(from, id, voted, cx),
+            Message::Prepare { ranges } => self.handle_prepare(from, &ranges, cx),
+            Message::Promise { promised, votes } => self.handle_promise(from, &promised, votes, cx),
+            Message::Accept { noops, proposals } => self.handle_accept(from, &noops, proposals, cx),
+            Message::Accepted { voted } => self.handle_accepted(from, &voted, cx),
+            Message::Nack { rejections } => self.handle_nack(from, &rejections, cx),
+            Message::Decided { chosen, values } => self.handle_decided(from, &chosen, values, cx),
+            Message::ValueRequest { chosen } => self.handle_value_request(from, &chosen, cx),
+            Message::CatchUp(catch_up) => self.handle_catch_up(from, catch_up, cx),
+            Message::ReadRequest { id } => self.handle_read_request(from, id, cx),
+            Message::ReadResponse { id, voted } => self.handle_read_response(from, id, voted, cx),
         }
-        self.place(cx);
+        self.assign_slots(cx);
     }
 
-    fn peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
-        self.peers.hint(id, true);
-        self.suspect_what_is_left_of(id, cx);
+    fn handle_peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
+        self.peers.set_down(id, true);
+        self.expedite_recovery_of(id, cx);
     }
 }
 
-/// Whether every number is within bounds, the message names few enough slots, and every ballot belongs to its sender.
-fn makes_sense(from: ReplicaId, message: &Message) -> bool {
+/// Whether every number is within bounds, the message does not exceed the slot limit, and every ballot belongs to its sender.
+fn is_well_formed(from: ReplicaId, message: &Message) -> bool {
     let slot = |slot: u64| slot < messages::NUMBER_MAX;
     let ballot = |ballot: Ballot| (1..messages::NUMBER_MAX).contains(&ballot.round);
-    let few = |stretches: &[Stretch]| {
-        let count = stretches.iter().try_fold(0, |sum: u64, stretch| sum.checked_add(stretch.count));
-        stretches.iter().all(Stretch::makes_sense) && count.is_some_and(|count| count <= SLOTS_MAX)
+    let within_limits = |ranges: &[BallotRange]| {
+        let count = ranges.iter().try_fold(0, |sum: u64, range| sum.checked_add(range.count));
+        ranges.iter().all(BallotRange::is_well_formed) && count.is_some_and(|count| count <= SLOTS_MAX)
     };
-    let owned = |stretches: &[Stretch]| few(stretches) && stretches.iter().all(|stretch| stretch.ballot.owner == from);
+    let owned = |ranges: &[BallotRange]| within_limits(ranges) && ranges.iter().all(|range| range.ballot.owner == from);
     match message {
-        Message::Prepare { stretches } => owned(stretches),
-        Message::Promise { joined, votes } => {
-            few(joined) && votes.iter().all(|voted| slot(voted.slot) && ballot(voted.vote.ballot) && voted.vote.ballot <= voted.ballot)
+        Message::Prepare { ranges } => owned(ranges),
+        Message::Promise { promised, votes } => {
+            within_limits(promised)
+                && votes.iter().all(|voted| slot(voted.slot) && ballot(voted.vote.ballot) && voted.vote.ballot <= voted.ballot)
         }
         Message::Accept { noops, proposals } => {
             let vote = |vote: &crate::slots::Vote| ballot(vote.ballot) && vote.ballot.owner == from;
             owned(noops) && proposals.iter().all(|proposal| slot(proposal.slot) && vote(&proposal.vote))
         }
-        Message::Accepted { voted } => few(voted),
-        Message::Refused { refusals } => refusals.iter().all(|refusal| slot(refusal.slot) && ballot(refusal.joined)),
-        Message::Decided { chosen, values } => few(chosen) && values.iter().all(|known| slot(known.slot)),
-        Message::Lacking { chosen } => few(chosen),
-        Message::Learn(said) => Paxos::can_be_said(said),
-        Message::Bound { voted, .. } => slot(*voted),
-        Message::Query { .. } => true,
+        Message::Accepted { voted } => within_limits(voted),
+        Message::Nack { rejections } => rejections.iter().all(|rejection| slot(rejection.slot) && ballot(rejection.promised)),
+        Message::Decided { chosen, values } => within_limits(chosen) && values.iter().all(|known| slot(known.slot)),
+        Message::ValueRequest { chosen } => within_limits(chosen),
+        Message::CatchUp(catch_up) => Paxos::is_valid_catch_up(catch_up),
+        Message::ReadResponse { voted, .. } => slot(*voted),
+        Message::ReadRequest { .. } => true,
     }
 }

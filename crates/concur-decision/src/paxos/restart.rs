@@ -1,97 +1,97 @@
-//! Restart: recovery from records, what a checkpoint keeps, and truncation.
+//! Restart: replaying records, checkpoints and compaction.
 
-use super::messages::{Record, Stretch, each};
-use super::{Paxos, Turns};
-use crate::slots::{Peers, Reads, Slot, Slots, Vote};
+use super::messages::{BallotRange, Record, iter_slots};
+use super::{Paxos, SlotPicker};
+use crate::slots::{PeerTracker, QuorumReads, Slot, Slots, Vote};
 use concur_core::{Ballot, Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Phase, Value};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 impl Paxos {
-    /// Builds a voter from its records. It resumes no ballot: undecided slots are finished at a higher one.
+    /// Rebuilds a voter from its records. It resumes no ballot: undecided slots are recovered at a higher one.
     pub(super) fn start(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
         check_quorums(&cx.config)?;
         let mut slots = Slots::default();
         for record in boot.records {
             replay(&mut slots, record)?;
         }
-        let executed = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
+        let applied = match boot.mark.frontier.epoch.cmp(&cx.config.epoch) {
             Ordering::Less => 0,
             Ordering::Equal => boot.mark.frontier.below(LaneId(0)),
             Ordering::Greater => return Err(Corrupt::new("the applied state is of a later epoch")),
         };
-        slots.cover(executed);
+        slots.mark_applied(applied);
         let last = slots.iter().filter(|(_, kept)| !matches!(kept, Slot::Open { vote: None, .. })).last();
-        let voted = last.map_or(0, |(slot, _)| slot + 1).max(slots.decided());
-        for (slot, kept) in slots.iter_from(executed) {
+        let voted_below = last.map_or(0, |(slot, _)| slot + 1).max(slots.decided());
+        for (slot, kept) in slots.iter_from(applied) {
             if let Slot::Decided(value) = kept {
                 cx.decide(Instance::slot(slot), Value::clone(value), ());
             }
         }
         let mut this = Self {
-            needs_snapshot: executed < slots.base(),
+            needs_snapshot: applied < slots.base(),
             slots,
-            voted,
-            peers: Peers::new(cx.config.others()),
-            reads: Reads::default(),
-            turns: Turns::default(),
-            leads: BTreeMap::new(),
+            voted_below,
+            peers: PeerTracker::new(cx.config.others()),
+            reads: QuorumReads::default(),
+            slot_picker: SlotPicker::default(),
+            driven: BTreeMap::new(),
             watches: BTreeMap::new(),
-            own: BTreeMap::new(),
+            local_values: BTreeMap::new(),
             proposed: BTreeMap::new(),
-            moving: VecDeque::new(),
+            unassigned: VecDeque::new(),
             stagger: None,
             ticking: false,
             leaving: false,
         };
-        this.wake(cx);
+        this.start_ticking(cx);
         Ok(this)
     }
 
-    /// The records that still matter.
+    /// The records of a checkpoint.
     pub(super) fn records(&self) -> Vec<Record> {
         let base = std::iter::once(Record::Base { below: self.slots.base() });
-        base.chain(self.slots.records().map(|(slot, kept)| Record::Kept { slot, kept })).collect()
+        base.chain(self.slots.records().map(|(slot, state)| Record::Slot { slot, state })).collect()
     }
 
-    /// Everything below `frontier` is applied durably here.
+    /// Compacts the slots below `frontier`, which are durably applied locally.
     pub(super) fn raise_floor(&mut self, frontier: &Frontier, cx: &Context<Self>) {
         if frontier.epoch == cx.config.epoch {
-            self.slots.forget(frontier.below(LaneId(0)), cx.config.retained_bytes_max);
+            self.slots.compact(frontier.below(LaneId(0)), cx.config.retained_bytes_max);
         }
     }
 }
 
 fn replay(slots: &mut Slots, record: Record) -> Result<(), Corrupt> {
     match record {
-        Record::Base { below } => drop(slots.cover(below)),
-        Record::Kept { slot, kept } => {
-            if slot < slots.base() || !slots.restore(slot, kept) {
+        Record::Base { below } => drop(slots.mark_applied(below)),
+        Record::Slot { slot, state } => {
+            if slot < slots.base() || !slots.restore(slot, state) {
                 return Err(Corrupt::new(format!("the record of slot {slot} contradicts itself")));
             }
         }
-        Record::Joined { stretches } => {
-            for (slot, ballot) in checked(&stretches)? {
-                check_rise(slots, slot, ballot)?;
-                slots.join(slot, ballot);
+        Record::Promised { ranges } => {
+            for (slot, ballot) in validated_slots(&ranges)? {
+                check_ballot_order(slots, slot, ballot)?;
+                slots.promise(slot, ballot);
             }
         }
-        Record::Passed { stretches } => {
-            let nothing = Arc::new(Value::Noop);
-            for (slot, ballot) in checked(&stretches)? {
-                check_rise(slots, slot, ballot)?;
-                slots.accept(slot, ballot, Arc::clone(&nothing));
+        Record::AcceptedNoops { ranges } => {
+            let noop = Arc::new(Value::Noop);
+            for (slot, ballot) in validated_slots(&ranges)? {
+                check_ballot_order(slots, slot, ballot)?;
+                slots.accept(slot, ballot, Arc::clone(&noop));
             }
         }
-        Record::Voted { slot, vote: Vote { ballot, value } } => {
-            checked(&[Stretch { first: slot, count: 1, ballot }])?;
-            check_rise(slots, slot, ballot)?;
+        Record::Accepted { slot, vote: Vote { ballot, value } } => {
+            validated_slots(&[BallotRange { first: slot, count: 1, ballot }])?;
+            check_ballot_order(slots, slot, ballot)?;
             slots.accept(slot, ballot, Arc::new(value));
         }
         Record::Chosen { slot } => {
             let vote = slots.vote(slot).map(|(_, value)| Arc::clone(value));
-            let value = vote.ok_or_else(|| Corrupt::new(format!("slot {slot} is decided by a vote that is missing")))?;
+            let value = vote.ok_or_else(|| Corrupt::new(format!("slot {slot} is recorded as chosen, but its vote is missing")))?;
             slots.decide(slot, value);
         }
         Record::Decided { slot, value } => {
@@ -104,22 +104,22 @@ fn replay(slots: &mut Slots, record: Record) -> Result<(), Corrupt> {
     Ok(())
 }
 
-fn checked(stretches: &[Stretch]) -> Result<Vec<(u64, Ballot)>, Corrupt> {
-    match stretches.iter().find(|stretch| !stretch.makes_sense()) {
-        Some(stretch) => Err(Corrupt::new(format!("{stretch:?} is malformed"))),
-        None => Ok(each(stretches).collect()),
+fn validated_slots(ranges: &[BallotRange]) -> Result<Vec<(u64, Ballot)>, Corrupt> {
+    match ranges.iter().find(|range| !range.is_well_formed()) {
+        Some(range) => Err(Corrupt::new(format!("{range:?} is malformed"))),
+        None => Ok(iter_slots(ranges).collect()),
     }
 }
 
-/// Checks that the ballots recorded for a slot rise, and end with its decision.
-fn check_rise(slots: &Slots, slot: u64, ballot: Ballot) -> Result<(), Corrupt> {
-    if slots.is_decided(slot) || ballot < slots.joined(slot) {
-        return Err(Corrupt::new(format!("{ballot:?} in slot {slot} after {:?}, or after its decision", slots.joined(slot))));
+/// Checks that the ballots recorded for a slot never decrease, and that none follows its decision.
+fn check_ballot_order(slots: &Slots, slot: u64, ballot: Ballot) -> Result<(), Corrupt> {
+    if slots.is_decided(slot) || ballot < slots.promised(slot) {
+        return Err(Corrupt::new(format!("{ballot:?} in slot {slot} after {:?}, or after its decision", slots.promised(slot))));
     }
     Ok(())
 }
 
-/// Every quorum of phase 1 must share a voter with every quorum of phase 2, or a proposer could miss a decided value (Paxos Made Simple
+/// Checks that every phase 1 quorum intersects every phase 2 quorum; otherwise a proposer could miss a decided value (Paxos Made Simple
 /// §2.2, P2c).
 fn check_quorums(config: &Config) -> Result<(), Corrupt> {
     match config.quorums.disjoint(Phase::Prepare, Phase::Accept) {

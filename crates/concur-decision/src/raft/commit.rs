@@ -1,36 +1,36 @@
-//! Deciding: the leader counts acknowledgements, followers learn the result, and everyone truncates the log.
+//! Commit: the leader counts acknowledgements, followers learn the commit index, and every replica compacts its log.
 
-use super::messages::{Message, Point, Term};
+use super::messages::{LogPosition, Message, Term};
 use super::state::{Raft, Role};
 use crate::slots::ReadIndex;
 use concur_core::{Context, Frontier, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
 
 impl Raft {
-    /// Decides what a quorum holds durably. Only an entry of the leader's own term is decided by counting; everything before it is decided
-    /// with it (§5.4.2, Figure 8).
-    pub(super) fn count(&mut self, cx: &mut Context<Self>) {
+    /// Commits the entries that a quorum holds durably. Only an entry of the leader's own term is committed by counting replicas; earlier
+    /// entries are committed with it (§5.4.2, Figure 8).
+    pub(super) fn advance_commit(&mut self, cx: &mut Context<Self>) {
         let Role::Leader(leader) = &self.role else { return };
-        let enough = |length: u64| cx.config.quorums.is_quorum(Phase::Accept, leader.those(|peer| peer.matched >= length));
+        let has_quorum = |length: u64| cx.config.quorums.is_quorum(Phase::Accept, leader.voters_where(|peer| peer.matched >= length));
         let lengths = leader.peers.iter().map(|peer| peer.matched);
-        let Some(length) = lengths.filter(|&length| length > self.decided && enough(length)).max() else { return };
-        if self.log.point(length).is_none_or(|point| point.term != self.term) {
+        let Some(length) = lengths.filter(|&length| length > self.committed && has_quorum(length)).max() else { return };
+        if self.log.position_at(length).is_none_or(|point| point.term != self.term) {
             return;
         }
-        let origins = self.decide_to(length, cx);
-        // Replicas where clients wait are told at once; the others learn from the next `Append`. If everything appended is decided, there
-        // is no next `Append`, so everyone is told: watches elsewhere would otherwise wait for the heartbeat.
-        let told = if self.decided == self.log.length() { cx.config.others() } else { origins.intersection(cx.config.others()) };
-        let decided = self.log.point(self.decided).expect("the log holds the decided entries");
-        // A quorum holds these entries durably, so they stay decided whatever this replica loses in a crash.
-        cx.send_after(self.ballot, told, Message::Decided { term: self.term, decided });
-        self.begin_round(cx);
+        let origins = self.commit_to(length, cx);
+        // Replicas with waiting clients are notified immediately; the others learn from the next `Append`. If the whole log is committed
+        // there is no next `Append`, so all are notified: watches on other replicas would otherwise wait for the heartbeat.
+        let recipients = if self.committed == self.log.length() { cx.config.others() } else { origins.intersection(cx.config.others()) };
+        let committed = self.log.position_at(self.committed).expect("the log holds the committed entries");
+        // A quorum holds these entries durably, so they stay committed whatever this replica loses in a crash.
+        cx.send_after(self.hard_state_ticket, recipients, Message::Commit { term: self.term, committed });
+        self.begin_read_round(cx);
     }
 
-    /// Hands the entries up to `length` to execution. Returns the replicas from which they came.
-    fn decide_to(&mut self, length: u64, cx: &mut Context<Self>) -> ReplicaSet {
+    /// Commits the entries up to `length` and delivers them to execution. Returns the replicas that originated them.
+    fn commit_to(&mut self, length: u64, cx: &mut Context<Self>) -> ReplicaSet {
         let mut origins = ReplicaSet::EMPTY;
-        for position in self.decided..length {
-            let entry = self.log.get(position).expect("the log holds the decided entries");
+        for position in self.committed..length {
+            let entry = self.log.get(position).expect("the log holds the committed entries");
             cx.decide(Instance::slot(position), Value::clone(&entry.value), entry.term);
             if let Some(id) = entry.value.id() {
                 origins.insert(id.origin);
@@ -39,38 +39,38 @@ impl Raft {
                 }
             }
         }
-        self.decided = length;
+        self.committed = length;
         origins
     }
 
-    /// Learns that `length` entries are decided; the log must agree with the leader's up to there.
-    pub(super) fn learn_length(&mut self, length: u64, cx: &mut Context<Self>) {
-        if length > self.decided {
-            self.decide_to(length, cx);
+    /// Learns that `length` entries are committed. The log must match the leader's up to that length.
+    pub(super) fn learn_commit_length(&mut self, length: u64, cx: &mut Context<Self>) {
+        if length > self.committed {
+            self.commit_to(length, cx);
         }
     }
 
-    /// Learns that a prefix is decided, whoever reports it. The report applies only if this log has the same prefix (§5.3).
-    pub(super) fn learn(&mut self, point: Point, cx: &mut Context<Self>) {
-        if self.log.has(point) {
-            self.learn_length(point.length, cx);
+    /// Learns from any replica that a prefix is committed. This applies only if the local log has the same prefix (§5.3).
+    pub(super) fn learn_commit(&mut self, point: LogPosition, cx: &mut Context<Self>) {
+        if self.log.contains(point) {
+            self.learn_commit_length(point.length, cx);
         }
     }
 
-    /// The leader reports a decision at once, because a client waits for it here.
-    pub(super) fn told_decided(&mut self, from: ReplicaId, term: Term, decided: Point, cx: &mut Context<Self>) {
-        if self.follow(from, term, cx) {
-            self.learn(decided, cx);
+    /// Handles the leader's immediate commit notification, sent because a client is waiting here.
+    pub(super) fn handle_commit(&mut self, from: ReplicaId, term: Term, committed: LogPosition, cx: &mut Context<Self>) {
+        if self.follow_leader(from, term, cx) {
+            self.learn_commit(committed, cx);
         }
     }
 
-    /// Truncates what this replica has applied durably, except for a bounded rest that it keeps for lagging followers.
-    pub(super) fn forget(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
+    /// Compacts durably applied entries, retaining a bounded suffix for lagging followers.
+    pub(super) fn compact_log(&mut self, frontier: &Frontier, cx: &mut Context<Self>) {
         let floor = match frontier.epoch.cmp(&cx.config.epoch) {
             std::cmp::Ordering::Less => return,
-            std::cmp::Ordering::Equal => frontier.below(LaneId(0)).min(self.decided),
-            std::cmp::Ordering::Greater => self.decided,
+            std::cmp::Ordering::Equal => frontier.below(LaneId(0)).min(self.committed),
+            std::cmp::Ordering::Greater => self.committed,
         };
-        self.log.forget(floor, cx.config.retained_bytes_max);
+        self.log.compact(floor, cx.config.retained_bytes_max);
     }
 }

@@ -1,71 +1,71 @@
-//! The log in memory, from its base on.
+//! The in-memory Raft log.
 
-use super::messages::{Entry, Point, Term};
+use super::messages::{Entry, LogPosition, Term};
 use std::collections::VecDeque;
 
-/// A log whose first `base` entries are truncated: the applied state replaces them. Terms never fall along it, and it never loses an entry
-/// below `floor`, except by truncation from the front.
+/// A log whose first `base` entries are compacted and replaced by the applied state. Terms never decrease along it, and entries below
+/// `floor` are removed only by compaction.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Log {
-    /// The truncated prefix.
-    base: Point,
+    /// The compacted prefix.
+    base: LogPosition,
     entries: VecDeque<Entry>,
-    /// About how many bytes the entries take.
+    /// The approximate size of the entries.
     bytes: u64,
-    /// This replica has applied the entries below this position and keeps them only for lagging followers. Never below the base.
+    /// The entries below this index are applied, and retained only for lagging followers. Never below the base.
     floor: u64,
-    /// About how many bytes the entries below `floor` take.
+    /// The approximate size of the entries below `floor`.
     floor_bytes: u64,
 }
 
 impl Log {
-    /// The position of the first entry kept.
+    /// The index of the first retained entry.
     pub(super) fn base(&self) -> u64 {
         self.base.length
     }
 
-    /// How many entries the log has, truncated ones included.
+    /// The number of entries, including compacted ones.
     pub(super) fn length(&self) -> u64 {
         self.base.length + self.entries.len() as u64
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size of the retained entries.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The point that names the whole log.
-    pub(super) fn end(&self) -> Point {
-        Point { term: self.entries.back().map_or(self.base.term, |entry| entry.term), length: self.length() }
+    /// The position of the end of the log.
+    pub(super) fn end(&self) -> LogPosition {
+        LogPosition { term: self.entries.back().map_or(self.base.term, |entry| entry.term), length: self.length() }
     }
 
-    /// The point that names the prefix of this length, unless its last entry is truncated or not there yet.
-    pub(super) fn point(&self, length: u64) -> Option<Point> {
+    /// The position after `length` entries, unless the last of them is compacted or not yet appended.
+    pub(super) fn position_at(&self, length: u64) -> Option<LogPosition> {
         if length == self.base.length {
             return Some(self.base);
         }
         let entry = self.get(length.checked_sub(1)?)?;
-        Some(Point { term: entry.term, length })
+        Some(LogPosition { term: entry.term, length })
     }
 
-    /// Whether this log has the prefix that `point` names.
-    pub(super) fn has(&self, point: Point) -> bool {
-        self.point(point.length) == Some(point)
+    /// Whether this log has the prefix that ends at `position`.
+    pub(super) fn contains(&self, position: LogPosition) -> bool {
+        self.position_at(position.length) == Some(position)
     }
 
-    /// The entry at a position.
+    /// The entry at an index.
     pub(super) fn get(&self, position: u64) -> Option<&Entry> {
         self.entries.get(usize::try_from(position.checked_sub(self.base.length)?).ok()?)
     }
 
-    /// Where the term of the entry before `length` begins, as far as the log is kept.
+    /// The index of the first retained entry that has the same term as the entry before `length`.
     pub(super) fn start_of_term_before(&self, length: u64) -> u64 {
-        let Some(point) = self.point(length) else { return self.base.length };
-        self.base.length + self.entries.partition_point(|entry| entry.term < point.term) as u64
+        let Some(position) = self.position_at(length) else { return self.base.length };
+        self.base.length + self.entries.partition_point(|entry| entry.term < position.term) as u64
     }
 
-    /// The entries from a position on, up to `bytes_max`, but at least one if there is one.
-    pub(super) fn from(&self, position: u64, bytes_max: usize) -> Vec<Entry> {
+    /// The entries starting at `position`, up to `bytes_max` but at least one if any exist.
+    pub(super) fn entries_from(&self, position: u64, bytes_max: usize) -> Vec<Entry> {
         let skip = usize::try_from(position - self.base.length).expect("the position fits into memory");
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
@@ -78,27 +78,27 @@ impl Log {
 
     /// Appends one entry.
     pub(super) fn push(&mut self, entry: Entry) {
-        assert!(entry.term >= self.end().term, "terms must not fall along the log");
+        assert!(entry.term >= self.end().term, "terms must not decrease along the log");
         self.bytes += entry.value.size_bytes() as u64;
         self.entries.push_back(entry);
     }
 
-    /// Cuts the log to `length` and returns the entries cut off.
+    /// Truncates the log to `length` and returns the removed entries.
     pub(super) fn truncate(&mut self, length: u64) -> Vec<Entry> {
-        assert!(length >= self.floor, "applied entries must not be cut off");
+        assert!(length >= self.floor, "applied entries must not be truncated");
         let keep = usize::try_from(length - self.base.length).expect("the position fits into memory").min(self.entries.len());
-        let cut: Vec<Entry> = self.entries.drain(keep..).collect();
-        self.bytes -= cut.iter().map(|entry| entry.value.size_bytes() as u64).sum::<u64>();
-        cut
+        let truncated: Vec<Entry> = self.entries.drain(keep..).collect();
+        self.bytes -= truncated.iter().map(|entry| entry.value.size_bytes() as u64).sum::<u64>();
+        truncated
     }
 
-    /// Drops everything; the log goes on from `base`.
-    pub(super) fn reset(&mut self, base: Point) {
+    /// Discards all entries and restarts the log at `base`.
+    pub(super) fn reset(&mut self, base: LogPosition) {
         *self = Self { base, floor: base.length, ..Self::default() };
     }
 
-    /// This replica no longer needs the entries below `floor`. Drops the oldest of them until the rest take at most `bytes_max`.
-    pub(super) fn forget(&mut self, floor: u64, bytes_max: usize) {
+    /// Marks the entries below `floor` as no longer needed locally, and drops the oldest of them until the rest fit in `bytes_max`.
+    pub(super) fn compact(&mut self, floor: u64, bytes_max: usize) {
         while self.floor < floor.min(self.length()) {
             self.floor_bytes += self.get(self.floor).map_or(0, |entry| entry.value.size_bytes() as u64);
             self.floor += 1;
@@ -110,12 +110,12 @@ impl Log {
             let size = entry.value.size_bytes() as u64;
             self.bytes -= size;
             self.floor_bytes -= size;
-            self.base = Point { term: entry.term, length: self.base.length + 1 };
+            self.base = LogPosition { term: entry.term, length: self.base.length + 1 };
         }
     }
 
-    /// The truncated prefix.
-    pub(super) fn base_point(&self) -> Point {
+    /// The end of the compacted prefix.
+    pub(super) fn base_position(&self) -> LogPosition {
         self.base
     }
 
@@ -124,7 +124,7 @@ impl Log {
         self.end().term
     }
 
-    /// The entries from a position on.
+    /// The entries starting at `position`.
     pub(super) fn iter_from(&self, position: u64) -> impl Iterator<Item = &Entry> {
         let skip = usize::try_from(position.saturating_sub(self.base.length)).expect("the position fits into memory");
         self.entries.iter().skip(skip)

@@ -28,10 +28,10 @@ pub struct Entry {
     pub value: Arc<Value>,
 }
 
-/// A prefix of a log, named by its length and the term of its last entry (term 0 if it is empty). Two logs that both have a point are equal
-/// up to it (§5.3). Points are ordered by term, then by length, which tells whose log is more up to date (§5.4.1).
+/// Identifies a log prefix by its length and the term of its last entry (term 0 if it is empty). Two logs that contain the same position
+/// are identical up to it (§5.3). Positions are ordered by term, then by length, which determines the more up-to-date log (§5.4.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Point {
+pub struct LogPosition {
     /// The term of the last entry.
     pub term: Term,
     /// The number of entries.
@@ -41,78 +41,77 @@ pub struct Point {
 /// The messages between replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// The sender asks whether the receiver would vote for it in the term after its own. The answer promises nothing (dissertation §9.6).
+    /// Checks whether the receiver would vote for the sender in the next term. The response makes no promise (dissertation §9.6).
     PreVote {
         /// The term after the sender's.
         term: Term,
-        /// The sender's whole log.
-        log: Point,
+        /// The end of the sender's log.
+        last_log: LogPosition,
     },
-    /// The answer to `PreVote`.
-    PreVoted {
-        /// The term asked about.
-        asked: Term,
-        /// Whether the voter would vote for the sender.
+    /// The response to `PreVote`.
+    PreVoteResponse {
+        /// The term of the request.
+        requested_term: Term,
+        /// Whether the voter would vote for the candidate.
         granted: bool,
         /// The voter's own term.
         term: Term,
     },
-    /// The sender asks for the receiver's vote (§5.2).
-    Vote {
+    /// Requests the receiver's vote (§5.2).
+    RequestVote {
         /// The candidate's term.
         term: Term,
-        /// The candidate's whole log.
-        log: Point,
-        /// The old leader asked for this election, so no voter has to protect it.
+        /// The end of the candidate's log.
+        last_log: LogPosition,
+        /// Whether this is a leadership transfer, in which case voters do not protect the old leader.
         transfer: bool,
     },
-    /// The answer to `Vote`, sent once the vote is durable.
-    Voted {
+    /// The response to `RequestVote`, sent once the vote is durable.
+    VoteResponse {
         /// The candidate's term.
         term: Term,
         /// Whether the voter votes for the candidate.
         granted: bool,
     },
-    /// The receiver's term is over.
-    Newer {
+    /// The receiver's term is stale.
+    StaleTerm {
         /// The sender's term.
         term: Term,
     },
-    /// The leader asks the receiver to start an election at once (dissertation §3.10).
-    HandOver {
+    /// The leader instructs the receiver to start an election immediately (dissertation §3.10).
+    TimeoutNow {
         /// The leader's term.
         term: Term,
     },
-    /// The leader asks the receiver to append entries after `prior` (§5.3).
+    /// The paper's AppendEntries: appends entries after `prev` (§5.3).
     Append {
         /// The leader's term.
         term: Term,
-        /// The point that the entries continue.
-        prior: Point,
-        /// How many instances are decided.
-        decided: u64,
+        /// The position immediately before the entries.
+        prev: LogPosition,
+        /// The number of committed entries.
+        committed: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// The follower's log agrees with the leader's up to `length`, durably.
-    Appended {
+    /// The follower's log durably matches the leader's up to `length`.
+    AppendResponse {
         /// The leader's term.
         term: Term,
         /// The number of entries.
         length: u64,
     },
-    /// The follower's log lacks the point that an `Append` named.
-    Rejected {
+    /// The follower's log does not contain the `prev` position of an `Append`.
+    AppendRejected {
         /// The leader's term.
         term: Term,
-        /// The length of that point.
+        /// The length of the rejected position.
         at: u64,
-        /// Where the leader should try next: the end of the follower's log, or the start of its entries of the conflicting term. See
-        /// `replicate`.
+        /// Where the leader should retry: the end of the follower's log, or its first entry of the conflicting term. See `replication`.
         hint: u64,
     },
-    /// The leader has truncated the entries that the receiver needs: the receiver must fetch a snapshot.
-    Behind {
+    /// The leader has compacted the entries that the receiver needs, so the receiver must fetch a snapshot.
+    SnapshotRequired {
         /// The leader's term.
         term: Term,
         /// The snapshot covers at least this many instances.
@@ -124,37 +123,37 @@ pub enum Message {
         term: Term,
         /// The last round of reads that began before this heartbeat.
         round: u64,
-        /// The decided prefix.
-        decided: Point,
+        /// The committed prefix.
+        committed: LogPosition,
     },
-    /// The answer to `Heartbeat`: the follower knows no later term.
-    Heard {
+    /// The response to `Heartbeat`: the follower knows no later term.
+    HeartbeatResponse {
         /// The leader's term.
         term: Term,
         /// The round of the heartbeat.
         round: u64,
     },
-    /// This much is decided. The leader sends it at once to replicas where clients wait for it; nobody answers it.
-    Decided {
+    /// Announces the committed prefix. The leader sends it immediately to replicas with waiting clients; it has no response.
+    Commit {
         /// The leader's term.
         term: Term,
-        /// The decided prefix.
-        decided: Point,
+        /// The committed prefix.
+        committed: LogPosition,
     },
-    /// A follower asks for a frontier at which it may serve reads.
-    Read {
+    /// A follower requests the frontier at which it may serve reads.
+    ReadIndexRequest {
         /// The follower's id for the reads.
         id: ReadId,
     },
-    /// The follower may serve these reads once it has applied `decided`.
-    ReadAt {
+    /// The follower may serve these reads once it has applied `committed`.
+    ReadIndexResponse {
         /// The follower's id for the reads.
         id: ReadId,
-        /// What was decided when the leader began the round.
-        decided: Point,
+        /// The committed prefix when the leader began the round.
+        committed: LogPosition,
     },
-    /// The receiver of a `Read` does not lead, or no longer: ask again or elsewhere.
-    ReadLost {
+    /// The receiver of a `ReadIndexRequest` is not, or no longer, the leader; the read must be retried.
+    ReadIndexRejected {
         /// The follower's id for the reads.
         id: ReadId,
     },
@@ -164,35 +163,35 @@ impl Message {
     /// The terms in the message, apart from those of its entries, which are never higher than the leader's.
     pub(super) fn terms(&self) -> [Term; 2] {
         match *self {
-            Self::PreVote { term, log } | Self::Vote { term, log, .. } => [term, log.term],
-            Self::PreVoted { asked, term, .. } => [asked, term],
-            Self::Append { term, prior, .. } => [term, prior.term],
-            Self::Heartbeat { term, decided, .. } | Self::Decided { term, decided } => [term, decided.term],
-            Self::ReadAt { decided, .. } => [decided.term; 2],
-            Self::Voted { term, .. }
-            | Self::Newer { term }
-            | Self::HandOver { term }
-            | Self::Appended { term, .. }
-            | Self::Rejected { term, .. }
-            | Self::Behind { term, .. }
-            | Self::Heard { term, .. } => [term; 2],
-            Self::Read { .. } | Self::ReadLost { .. } => [Term(0); 2],
+            Self::PreVote { term, last_log } | Self::RequestVote { term, last_log, .. } => [term, last_log.term],
+            Self::PreVoteResponse { requested_term, term, .. } => [requested_term, term],
+            Self::Append { term, prev, .. } => [term, prev.term],
+            Self::Heartbeat { term, committed, .. } | Self::Commit { term, committed } => [term, committed.term],
+            Self::ReadIndexResponse { committed, .. } => [committed.term; 2],
+            Self::VoteResponse { term, .. }
+            | Self::StaleTerm { term }
+            | Self::TimeoutNow { term }
+            | Self::AppendResponse { term, .. }
+            | Self::AppendRejected { term, .. }
+            | Self::SnapshotRequired { term, .. }
+            | Self::HeartbeatResponse { term, .. } => [term; 2],
+            Self::ReadIndexRequest { .. } | Self::ReadIndexRejected { .. } => [Term(0); 2],
         }
     }
 }
 
 impl Urgent for Message {
     fn is_notice(&self) -> bool {
-        matches!(self, Self::Decided { .. })
+        matches!(self, Self::Commit { .. })
     }
 
     fn urgent(&self) -> bool {
         match self {
-            Self::PreVote { .. } | Self::PreVoted { .. } | Self::Vote { .. } | Self::Voted { .. } => true,
-            Self::Newer { .. } | Self::HandOver { .. } | Self::Heartbeat { .. } | Self::Heard { .. } => true,
-            Self::Append { .. } | Self::Appended { .. } | Self::Rejected { .. } | Self::Behind { .. } => false,
-            // A `Decided` must not overtake the entries that it covers.
-            Self::Decided { .. } | Self::Read { .. } | Self::ReadAt { .. } | Self::ReadLost { .. } => false,
+            Self::PreVote { .. } | Self::PreVoteResponse { .. } | Self::RequestVote { .. } | Self::VoteResponse { .. } => true,
+            Self::StaleTerm { .. } | Self::TimeoutNow { .. } | Self::Heartbeat { .. } | Self::HeartbeatResponse { .. } => true,
+            Self::Append { .. } | Self::AppendResponse { .. } | Self::AppendRejected { .. } | Self::SnapshotRequired { .. } => false,
+            // A `Commit` must not overtake the entries that it covers.
+            Self::Commit { .. } | Self::ReadIndexRequest { .. } | Self::ReadIndexResponse { .. } | Self::ReadIndexRejected { .. } => false,
         }
     }
 }
@@ -201,35 +200,35 @@ impl Urgent for Message {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Record {
     /// The current term and this replica's vote in it.
-    Ballot {
+    HardState {
         /// The term.
         term: Term,
         /// The vote.
         vote: Option<ReplicaId>,
     },
-    /// The log is cut to `at` entries, then continues with these.
+    /// The log is truncated to `at` entries, and these are appended.
     Append {
         /// The position of the first entry.
         at: u64,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// The log is empty and goes on from here: applied state replaces everything before.
+    /// The log is reset to this position; the applied state replaces all earlier entries.
     Base {
-        /// What the applied state covers.
-        point: Point,
+        /// The prefix covered by the applied state.
+        position: LogPosition,
     },
 }
 
 /// The timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The election timeout, for a leader that falls silent and for an election without a result.
+    /// The election timeout, for a silent leader or an inconclusive election.
     Election,
-    /// The interval at which a leader sends heartbeats, and a candidate asks again for missing votes.
-    Pulse,
-    /// The time to ask the leader again for forwarded reads.
-    Forward,
+    /// The interval at which a leader sends heartbeats and a candidate re-requests missing votes.
+    Heartbeat,
+    /// The interval at which forwarded reads are resent to the leader.
+    ReadRetry,
 }
 
 impl Wire for Entry {
@@ -243,27 +242,27 @@ impl Wire for Entry {
 }
 
 wire_newtype!(Term);
-wire_struct!(Point { term, length });
+wire_struct!(LogPosition { term, length });
 wire_enum!(Message {
-    0 => PreVote { term, log },
-    1 => PreVoted { asked, granted, term },
-    2 => Vote { term, log, transfer },
-    3 => Voted { term, granted },
-    4 => Newer { term },
-    5 => HandOver { term },
-    6 => Append { term, prior, decided, entries },
-    7 => Appended { term, length },
-    8 => Rejected { term, at, hint },
-    9 => Behind { term, base },
-    10 => Heartbeat { term, round, decided },
-    11 => Heard { term, round },
-    12 => Decided { term, decided },
-    13 => Read { id },
-    14 => ReadAt { id, decided },
-    15 => ReadLost { id },
+    0 => PreVote { term, last_log },
+    1 => PreVoteResponse { requested_term, granted, term },
+    2 => RequestVote { term, last_log, transfer },
+    3 => VoteResponse { term, granted },
+    4 => StaleTerm { term },
+    5 => TimeoutNow { term },
+    6 => Append { term, prev, committed, entries },
+    7 => AppendResponse { term, length },
+    8 => AppendRejected { term, at, hint },
+    9 => SnapshotRequired { term, base },
+    10 => Heartbeat { term, round, committed },
+    11 => HeartbeatResponse { term, round },
+    12 => Commit { term, committed },
+    13 => ReadIndexRequest { id },
+    14 => ReadIndexResponse { id, committed },
+    15 => ReadIndexRejected { id },
 });
 wire_enum!(Record {
-    0 => Ballot { term, vote },
+    0 => HardState { term, vote },
     1 => Append { at, entries },
-    2 => Base { point },
+    2 => Base { position },
 });

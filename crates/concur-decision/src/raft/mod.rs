@@ -1,8 +1,8 @@
-//! Raft: the leader of a term appends to its log, and an entry of its own term that a quorum holds is decided.
+//! Raft: the leader of a term appends to its log, and an entry of its own term is committed once a quorum holds it.
 //!
-//! What it is. Diego Ongaro and John Ousterhout, "In search of an understandable consensus algorithm", USENIX ATC 2014, with the parts of
-//! Ongaro's dissertation (2014) that a production system needs: pre-vote (§9.6), check-quorum (§6.2), read index (§6.4), leadership
-//! transfer (§3.10).
+//! Diego Ongaro and John Ousterhout, "In search of an understandable consensus algorithm", USENIX ATC 2014, with the parts of Ongaro's
+//! dissertation (2014) that a production system needs: pre-vote (§9.6), check-quorum (§6.2), read index (§6.4) and leadership transfer
+//! (§3.10).
 //!
 //! Terms that differ from the paper's:
 //!
@@ -10,43 +10,41 @@
 //! | --- | --- |
 //! | position, instance number | index; ours starts at 0 |
 //! | length | last index; a count |
-//! | `decided` | commit index; a count |
-//! | installed state | snapshot |
+//! | `committed` | commit index; a count |
 //! | base | the position after the last entry that a snapshot replaced |
 //!
-//! How it works. A [`Point`] (a length, and the term of the last entry in it) names a prefix of a log: logs that share a point share the
-//! prefix (the Log Matching Property, §5.3).
+//! **How it works.** A [`LogPosition`] (a length and the term of the last entry) identifies a log prefix: logs that share a position share
+//! the prefix (the Log Matching Property, §5.3).
 //!
-//! 1. A follower that hears no leader for an election timeout asks every voter whether it would vote for it (`PreVote`). If a quorum would,
-//!    it starts the next term and asks for votes (`Vote`). A voter grants its vote if the candidate's last point is at least as late as its
-//!    own.
-//! 2. The new leader appends a no-op, then what clients submit. It streams `Append`s, each of which names the point that it continues. A
-//!    follower without that point rejects the `Append` with a hint, and the leader probes from there.
-//! 3. A follower acknowledges entries once they are durable. So does the leader, by a message to itself, while its `Append`s leave in
+//! 1. A follower that has not heard from a leader for an election timeout sends `PreVote` to every voter. If a quorum would vote for it, it
+//!    starts the next term and sends `RequestVote`. A voter grants its vote if the candidate's log is at least as up to date as its own.
+//! 2. The new leader appends a no-op, then the clients' proposals. It streams `Append`s, each carrying the position that precedes its
+//!    entries. A follower that lacks that position rejects the `Append` with a hint, and the leader probes from there.
+//! 3. A follower acknowledges entries once they are durable. So does the leader, through a message to itself; its `Append`s are sent in
 //!    parallel with its own fsync.
-//! 4. The leader tells followers what is decided as a point too, so one message suits all of them, whatever their logs hold.
+//! 4. The leader also announces the committed prefix as a position, so one message suits all followers, whatever their logs contain.
 //!
-//! - `elect`: timeouts, pre-votes, votes, check-quorum, leadership transfer.
-//! - `propose`: what a leader appends.
-//! - `replicate`: `Append` and its answers, probing, retransmission, followers that need a snapshot.
-//! - `commit`: counting acknowledgements, learning what is decided, truncating the log.
-//! - `read`: when a leader may serve a read; the rest of read index is shared (`slots/index`).
+//! - `election`: timeouts, pre-votes, votes, check-quorum, leadership transfer.
+//! - `proposal`: appending proposals at the leader.
+//! - `replication`: `Append` and its responses, probing, retransmission, followers that need a snapshot.
+//! - `commit`: counting acknowledgements, learning the commit index, compacting the log.
+//! - `read_index`: when a leader may serve a read; the rest of read index is shared (`slots/read_index`).
 //! - `restart`: recovery from records, and installed snapshots.
-//! - `state`, `progress`: a replica's state, and what a leader knows about each log.
+//! - `state`, `progress`: a replica's state, and the leader's view of each follower's log.
 //!
-//! What it does not do. No membership changes (epochs replace §6 of the paper), no leases, no snapshot transfer (a follower that needs
-//! truncated entries is told to fetch state), no batching or retry of proposals. If the only replicas that can reach a quorum lack decided
-//! entries, and those that have them reach no quorum, nobody can be elected until the partition changes (the constrained election of Ng,
+//! Out of scope: membership changes (epochs replace §6 of the paper), leases, snapshot transfer (a follower that needs compacted entries is
+//! instructed to fetch a snapshot), and batching or retrying proposals. If the only replicas that can reach a quorum lack committed
+//! entries, and those that have them reach no quorum, no leader can be elected until the partition changes (the constrained election of Ng,
 //! Haridi and Carbone 2023).
 
 mod commit;
-mod elect;
+mod election;
 mod log;
 mod messages;
 pub(super) mod progress;
-mod propose;
-mod read;
-mod replicate;
+mod proposal;
+mod read_index;
+mod replication;
 mod restart;
 pub(super) mod state;
 
@@ -55,7 +53,7 @@ use concur_core::{
     Boot, Context, Corrupt, Delay, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
 };
 use messages::TERM_MAX;
-pub use messages::{Entry, Message, Point, Record, Term, Timer};
+pub use messages::{Entry, LogPosition, Message, Record, Term, Timer};
 pub use state::Raft;
 use state::Role;
 
@@ -77,19 +75,19 @@ impl Protocol for Raft {
         one_ballot: true,
         delay: Delay::Leader,
         delays: "2 at the leader, 4 elsewhere",
-        quorums: "a majority elects and a majority appends; other sizes and weights where two elections always share a voter, and an \
-                  election and an append too",
-        reads: "read index: one round of heartbeats, shared by all that wait, after an entry of the leader's own term is decided",
-        choose: "a leader near its clients, a total order, the best understood protocol and the lowest cost a command on a LAN",
-        avoid: "clients spread over distant regions; every write crosses the leader, whose loss stops the group for an election timeout",
+        quorums: "a majority elects and a majority appends; other sizes and weights if every election quorum intersects every other \
+                  election quorum and every append quorum",
+        reads: "read index: one round of heartbeats, shared by all waiting reads, once an entry of the leader's own term is committed",
+        choose: "a leader near its clients, a total order, the best-understood protocol and the lowest cost per command on a LAN",
+        avoid: "clients are spread over distant regions; every write goes through the leader, whose loss stops the group for an election timeout",
         transitions: &[
             ELECTED,
             STEPPED_DOWN,
-            PRE_VOTE_REFUSED,
-            VOTE_REFUSED,
+            PRE_VOTE_REJECTED,
+            VOTE_REJECTED,
             APPEND_REJECTED,
             SUFFIX_TRUNCATED,
-            STATE_FETCHED,
+            SNAPSHOT_FETCHED,
             READ_SERVED,
             READ_FORWARDED,
             TRANSFERRED,
@@ -104,16 +102,16 @@ impl Protocol for Raft {
         match input {
             Input::Submit(value) => self.submit(value, cx),
             Input::Receive { from, message } => self.receive(from, message, cx),
-            Input::Expired(Timer::Election) => self.election_timer_expired(cx),
-            Input::Expired(Timer::Pulse) => self.pulse(cx),
-            Input::Expired(Timer::Forward) => self.forward_again(cx),
+            Input::Expired(Timer::Election) => self.handle_election_timeout(cx),
+            Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
+            Input::Expired(Timer::ReadRetry) => self.retry_forwarded_reads(cx),
             Input::Read { id, footprint: _ } => self.read(id, cx),
-            Input::Wanted(instance) => self.fetch_if_lost(instance, cx),
-            Input::Installed(mark) => self.installed(&mark, cx),
-            Input::Floor(frontier) => self.forget(&frontier, cx),
-            Input::Peer(id, Health::Up) => self.peer_up(id, cx),
-            Input::Peer(id, Health::Down) => self.peer_down(id, cx),
-            Input::Leave => self.leave(cx),
+            Input::Wanted(instance) => self.handle_wanted(instance, cx),
+            Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
+            Input::Floor(frontier) => self.compact_log(&frontier, cx),
+            Input::Peer(id, Health::Up) => self.handle_peer_up(id, cx),
+            Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
+            Input::Leave => self.handle_leave(cx),
         }
     }
 
@@ -123,21 +121,21 @@ impl Protocol for Raft {
 
     fn up_to_date(&self) -> ReplicaSet {
         let Role::Leader(leader) = &self.role else { return ReplicaSet::EMPTY };
-        leader.those(|peer| peer.matched >= self.decided)
+        leader.voters_where(|peer| peer.matched >= self.committed)
     }
 
     fn inspect(&self) -> Inspection {
-        let mut details = vec![("length", self.log.length().to_string()), ("decided", self.decided.to_string())];
+        let mut details = vec![("length", self.log.length().to_string()), ("decided", self.committed.to_string())];
         details.push(("base", self.log.base().to_string()));
         if let Role::Leader(leader) = &self.role {
-            let each: Vec<String> = leader.peers.iter().map(|p| format!("{}:{}/{}", p.id, p.matched, p.next)).collect();
-            details.push(("matched/next", each.join(" ")));
+            let per_peer: Vec<String> = leader.peers.iter().map(|p| format!("{}:{}/{}", p.id, p.matched, p.next)).collect();
+            details.push(("matched/next", per_peer.join(" ")));
         }
         Inspection {
             role: self.role.name(),
             ballot: self.term.0,
             leader: if matches!(self.role, Role::Leader(_)) { self.vote } else { self.leader() },
-            undecided: self.log.length() - self.decided,
+            undecided: self.log.length() - self.committed,
             retained: self.log.length() - self.log.base(),
             retained_bytes: self.log.bytes(),
             details,
@@ -147,11 +145,11 @@ impl Protocol for Raft {
 
 const ELECTED: &str = "elected";
 const STEPPED_DOWN: &str = "stepped down without a quorum";
-const PRE_VOTE_REFUSED: &str = "pre-vote refused";
-const VOTE_REFUSED: &str = "vote refused: log behind";
+const PRE_VOTE_REJECTED: &str = "pre-vote rejected";
+const VOTE_REJECTED: &str = "vote rejected: log behind";
 const APPEND_REJECTED: &str = "append rejected";
 const SUFFIX_TRUNCATED: &str = "suffix truncated";
-const STATE_FETCHED: &str = "state fetched";
+const SNAPSHOT_FETCHED: &str = "state fetched";
 const TRANSFERRED: &str = "leadership transferred";
 
 impl Role {
@@ -165,30 +163,32 @@ impl Role {
 }
 
 impl Raft {
-    /// Handles a message from another voter or from this replica itself. An answer carries the term of its question. A sender whose term is
-    /// over gets `Newer`.
+    /// Dispatches a message from another voter or from this replica itself. A response carries the term of its request. A sender with a
+    /// stale term gets `StaleTerm`.
     fn receive(&mut self, from: ReplicaId, message: Message, cx: &mut Context<Self>) {
         let voters = cx.config.voters();
         if !voters.contains(from) || !voters.contains(cx.config.me) || message.terms().into_iter().any(|term| term > TERM_MAX) {
             return;
         }
         match message {
-            Message::PreVote { term, log } => self.asked_for_pre_vote(from, term, log, cx),
-            Message::PreVoted { asked, granted, term } => self.pre_voted(from, asked, granted, term, cx),
-            Message::Vote { term, log, transfer } => self.asked_for_vote(from, term, log, transfer, cx),
-            Message::Voted { term, granted } => self.voted(from, term, granted, cx),
-            Message::Newer { term } => self.outdated_by(term, cx),
-            Message::HandOver { term } => self.take_over(from, term, cx),
-            Message::Append { term, prior, decided, entries } => self.asked_to_append(from, term, prior, decided, entries, cx),
-            Message::Appended { term, length } => self.appended(from, term, length, cx),
-            Message::Rejected { term, at, hint } => self.rejected(from, term, at, hint, cx),
-            Message::Behind { term, base } => self.behind(from, term, base, cx),
-            Message::Heartbeat { term, round, decided } => self.heartbeat(from, term, round, decided, cx),
-            Message::Heard { term, round } => self.heard(from, term, round, cx),
-            Message::Decided { term, decided } => self.told_decided(from, term, decided, cx),
-            Message::Read { id } => self.asked_to_read(from, id, cx),
-            Message::ReadAt { id, decided } => self.read_at(id, decided, cx),
-            Message::ReadLost { id } => self.read_lost(id, cx),
+            Message::PreVote { term, last_log } => self.handle_pre_vote(from, term, last_log, cx),
+            Message::PreVoteResponse { requested_term, granted, term } => {
+                self.handle_pre_vote_response(from, requested_term, granted, term, cx)
+            }
+            Message::RequestVote { term, last_log, transfer } => self.handle_request_vote(from, term, last_log, transfer, cx),
+            Message::VoteResponse { term, granted } => self.handle_vote_response(from, term, granted, cx),
+            Message::StaleTerm { term } => self.observe_term(term, cx),
+            Message::TimeoutNow { term } => self.handle_timeout_now(from, term, cx),
+            Message::Append { term, prev, committed, entries } => self.handle_append(from, term, prev, committed, entries, cx),
+            Message::AppendResponse { term, length } => self.handle_append_response(from, term, length, cx),
+            Message::AppendRejected { term, at, hint } => self.handle_append_rejected(from, term, at, hint, cx),
+            Message::SnapshotRequired { term, base } => self.handle_snapshot_required(from, term, base, cx),
+            Message::Heartbeat { term, round, committed } => self.handle_heartbeat(from, term, round, committed, cx),
+            Message::HeartbeatResponse { term, round } => self.handle_heartbeat_response(from, term, round, cx),
+            Message::Commit { term, committed } => self.handle_commit(from, term, committed, cx),
+            Message::ReadIndexRequest { id } => self.handle_read_index_request(from, id, cx),
+            Message::ReadIndexResponse { id, committed } => self.handle_read_index_response(id, committed, cx),
+            Message::ReadIndexRejected { id } => self.handle_read_index_rejected(id, cx),
         }
     }
 
@@ -200,12 +200,12 @@ impl Raft {
         }
     }
 
-    /// Enters a term, or votes in it. The record is persisted at once, so every later message waits for it.
-    fn promise(&mut self, term: Term, vote: Option<ReplicaId>, cx: &mut Context<Self>) {
+    /// Updates the term and vote. The record is persisted immediately, so every later message waits for it.
+    fn persist_hard_state(&mut self, term: Term, vote: Option<ReplicaId>, cx: &mut Context<Self>) {
         assert!(term >= self.term, "the term must not fall");
         assert!(term > self.term || self.vote.is_none() || self.vote == vote, "a replica votes once in a term");
         self.term = term;
         self.vote = vote;
-        self.ballot = cx.persist(Record::Ballot { term, vote });
+        self.hard_state_ticket = cx.persist(Record::HardState { term, vote });
     }
 }

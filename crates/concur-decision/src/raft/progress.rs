@@ -1,100 +1,108 @@
-//! What a leader knows about one voter's log, and what it may send next.
+//! The leader's replication progress and flow control for one voter.
 
 use super::log::Log;
 use concur_core::{ReplicaId, Time};
 use std::collections::VecDeque;
 
-/// How many `Append`s to one follower may be unanswered.
+/// The maximum number of in-flight `Append`s per follower.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// What a leader knows about one voter.
+/// The leader's view of one voter.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Progress {
     /// The voter.
     pub(super) id: ReplicaId,
-    /// Up to this length its log durably agrees with the leader's. Never falls within a term.
+    /// The length up to which its log durably matches the leader's. Never decreases within a term.
     pub(super) matched: u64,
     /// The position of the next entry to send.
     pub(super) next: u64,
     /// Whether the leader probes or streams.
-    pace: Pace,
-    /// When the leader last heard the voter.
-    pub(super) heard: Time,
-    /// When the voter last acknowledged something new, or the leader began to wait for its next acknowledgement.
-    pub(super) progressed: Time,
-    /// The last round of heartbeats that it answered.
-    pub(super) answered: u64,
+    mode: ReplicationMode,
+    /// The time of the voter's last response.
+    pub(super) last_contact: Time,
+    /// When the voter last acknowledged new entries, or the leader began waiting for its next acknowledgement.
+    pub(super) last_progress: Time,
+    /// The last heartbeat round that the voter acknowledged.
+    pub(super) heartbeat_round: u64,
 }
 
-/// How fast a leader sends to a follower.
+/// How the leader sends entries to a follower.
 #[derive(Debug, Clone, Hash)]
-enum Pace {
+enum ReplicationMode {
     /// One `Append` at a time, until the follower accepts one.
     Probe { sent: bool },
-    /// Ahead of the acknowledgements. `in_flight` holds the log length that each unanswered `Append` leads to.
+    /// Pipelined. `in_flight` holds the resulting log length of each unacknowledged `Append`.
     Stream { in_flight: VecDeque<u64> },
 }
 
 impl Progress {
-    /// The start of a term: the leader knows nothing about the voter's log and assumes that it equals its own first `next` entries.
+    /// The progress at the start of a term, when the leader assumes that the voter's log matches its own first `next` entries.
     pub(super) fn probing(id: ReplicaId, next: u64, now: Time) -> Self {
-        Self { id, matched: 0, next, pace: Pace::Probe { sent: false }, heard: now, progressed: now, answered: 0 }
+        Self {
+            id,
+            matched: 0,
+            next,
+            mode: ReplicationMode::Probe { sent: false },
+            last_contact: now,
+            last_progress: now,
+            heartbeat_round: 0,
+        }
     }
 
-    /// The connection broke: unanswered messages are lost, and new ones wait until it is back.
-    pub(super) fn lost(&mut self, now: Time) {
-        self.probe_again(now);
-        self.pace = Pace::Probe { sent: true };
+    /// Pauses replication after the connection went down: in-flight messages are lost, and new ones wait for a reconnect.
+    pub(super) fn pause(&mut self, now: Time) {
+        self.become_probe(now);
+        self.mode = ReplicationMode::Probe { sent: true };
     }
 
-    /// Goes back to probing, from the last acknowledged position.
-    pub(super) fn probe_again(&mut self, now: Time) {
-        if matches!(self.pace, Pace::Stream { .. }) {
+    /// Returns to probing from the last acknowledged position.
+    pub(super) fn become_probe(&mut self, now: Time) {
+        if matches!(self.mode, ReplicationMode::Stream { .. }) {
             self.next = self.matched;
         }
-        self.pace = Pace::Probe { sent: false };
-        self.progressed = now;
+        self.mode = ReplicationMode::Probe { sent: false };
+        self.last_progress = now;
     }
 
-    pub(super) fn ready(&self, log: &Log) -> bool {
-        let allowed = match &self.pace {
-            Pace::Probe { sent } => !sent,
-            Pace::Stream { in_flight } => in_flight.len() < IN_FLIGHT_MAX,
+    pub(super) fn can_send(&self, log: &Log) -> bool {
+        let allowed = match &self.mode {
+            ReplicationMode::Probe { sent } => !sent,
+            ReplicationMode::Stream { in_flight } => in_flight.len() < IN_FLIGHT_MAX,
         };
         allowed && self.next >= log.base() && self.next < log.length()
     }
 
-    pub(super) fn sent(&mut self, length: u64, now: Time) {
-        if !self.waits() {
-            self.progressed = now;
+    pub(super) fn record_sent(&mut self, length: u64, now: Time) {
+        if !self.has_in_flight() {
+            self.last_progress = now;
         }
-        match &mut self.pace {
-            Pace::Probe { sent } => *sent = true,
-            Pace::Stream { in_flight } => {
+        match &mut self.mode {
+            ReplicationMode::Probe { sent } => *sent = true,
+            ReplicationMode::Stream { in_flight } => {
                 in_flight.push_back(length);
                 self.next = length;
             }
         }
     }
 
-    /// Whether an `Append` is unanswered.
-    pub(super) fn waits(&self) -> bool {
-        match &self.pace {
-            Pace::Probe { sent } => *sent,
-            Pace::Stream { in_flight } => !in_flight.is_empty(),
+    /// Whether an `Append` is unacknowledged.
+    pub(super) fn has_in_flight(&self) -> bool {
+        match &self.mode {
+            ReplicationMode::Probe { sent } => *sent,
+            ReplicationMode::Stream { in_flight } => !in_flight.is_empty(),
         }
     }
 
-    pub(super) fn acknowledged(&mut self, length: u64, now: Time) {
+    pub(super) fn record_ack(&mut self, length: u64, now: Time) {
         if length > self.matched {
             self.matched = length;
-            self.progressed = now;
+            self.last_progress = now;
         }
         let matched = self.matched;
-        match &mut self.pace {
-            Pace::Probe { .. } if length >= self.next => self.pace = Pace::Stream { in_flight: VecDeque::new() },
-            Pace::Probe { .. } => return,
-            Pace::Stream { in_flight } => {
+        match &mut self.mode {
+            ReplicationMode::Probe { .. } if length >= self.next => self.mode = ReplicationMode::Stream { in_flight: VecDeque::new() },
+            ReplicationMode::Probe { .. } => return,
+            ReplicationMode::Stream { in_flight } => {
                 while in_flight.front().is_some_and(|&end| end <= matched) {
                     in_flight.pop_front();
                 }
@@ -103,18 +111,18 @@ impl Progress {
         self.next = self.next.max(matched);
     }
 
-    /// A follower rejected the prefix of length `at`: tries again from `hint`, at least one entry earlier. Returns false if the rejection
-    /// is older than what the leader knows by now.
-    pub(super) fn step_back(&mut self, at: u64, hint: u64) -> bool {
-        let current = match self.pace {
-            Pace::Probe { .. } => at == self.next,
-            Pace::Stream { .. } => true,
+    /// Handles the rejection of the prefix of length `at` by retrying from `hint`, at least one entry earlier. Returns false if the
+    /// rejection is stale.
+    pub(super) fn record_rejection(&mut self, at: u64, hint: u64) -> bool {
+        let current = match self.mode {
+            ReplicationMode::Probe { .. } => at == self.next,
+            ReplicationMode::Stream { .. } => true,
         };
         if at <= self.matched || !current {
             return false;
         }
         self.next = hint.min(at - 1).max(self.matched);
-        self.pace = Pace::Probe { sent: false };
+        self.mode = ReplicationMode::Probe { sent: false };
         true
     }
 }

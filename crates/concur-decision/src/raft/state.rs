@@ -1,40 +1,39 @@
 //! The state of one Raft replica.
 
-use super::Point;
+use super::LogPosition;
 use super::log::Log;
 use super::messages::Term;
 use super::progress::Progress;
-use crate::slots::{Forwarded, LeaderReads};
+use crate::slots::{ForwardedReads, LeaderReads};
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Ticket, Time};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// One replica's vote in Raft.
+/// A Raft voter in one epoch.
 ///
-/// Assertions in this folder check that:
+/// Assertions in this module check that:
 ///
-/// - the term never falls, and the replica votes for at most one candidate in it;
-/// - terms never fall along the log;
-/// - decided entries are never cut off or overwritten;
-/// - a term has at most one leader, which has voted for itself and holds every entry decided in earlier terms.
+/// - the term never decreases, and the replica votes for at most one candidate per term;
+/// - terms never decrease along the log;
+/// - committed entries are never truncated or overwritten;
+/// - a term has at most one leader, which has voted for itself and holds every entry committed in earlier terms.
 #[derive(Debug, Clone, Hash)]
 pub struct Raft {
     /// The latest term that this replica knows.
     pub(super) term: Term,
     /// Its vote in that term.
     pub(super) vote: Option<ReplicaId>,
-    /// The record that holds the term and the vote.
-    pub(super) ballot: Ticket,
+    /// The ticket of the record that holds the term and the vote.
+    pub(super) hard_state_ticket: Ticket,
     /// The entries from the base on.
     pub(super) log: Log,
-    /// How many instances are decided, as far as this replica knows: the paper's commit index. Never below the log's base.
-    pub(super) decided: u64,
-    /// The applied state ends before the log's base, so the replica needs a snapshot from a peer.
+    /// The number of entries known to be committed: the paper's commit index. Never below the log's base.
+    pub(super) committed: u64,
+    /// Whether the applied state ends before the log's base, so that a snapshot from a peer is needed.
     pub(super) needs_snapshot: bool,
-    /// Follower, candidate or leader.
     pub(super) role: Role,
-    /// The reads for which this replica has asked the leader, oldest first.
-    pub(super) forwarded: Forwarded,
+    /// The reads forwarded to the leader, oldest first.
+    pub(super) forwarded: ForwardedReads,
 }
 
 /// A replica's role in its term.
@@ -50,11 +49,11 @@ pub(super) enum Role {
 pub(super) struct Follower {
     /// The leader of this term, if known.
     pub(super) leader: Option<ReplicaId>,
-    /// When it last heard the leader or granted a vote, or when it began to wait.
-    pub(super) heard: Time,
-    /// Its election timeout, counted from `heard`.
+    /// The time of the last message from the leader, the last granted vote, or the start of the wait.
+    pub(super) last_contact: Time,
+    /// The election timeout, counted from `last_contact`.
     pub(super) timeout: Duration,
-    /// The connection to the leader broke after `heard`.
+    /// Whether the connection to the leader went down after `last_contact`.
     pub(super) down: bool,
 }
 
@@ -62,18 +61,18 @@ pub(super) struct Follower {
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Leader {
     /// The position of the no-op that began the term.
-    pub(super) opened: u64,
-    /// What it knows about each voter's log, by replica number; its own is included.
+    pub(super) term_start: u64,
+    /// The progress of each voter, including this replica, ordered by replica id.
     pub(super) peers: Vec<Progress>,
-    /// The ids of the undecided values in its log.
+    /// The ids of the uncommitted values in the log.
     pub(super) proposed: BTreeSet<BatchId>,
-    /// The reads that wait here.
-    pub(super) reads: LeaderReads<Point>,
-    /// The leadership transfer under way.
+    /// The pending reads.
+    pub(super) reads: LeaderReads<LogPosition>,
+    /// The leadership transfer in progress.
     pub(super) transfer: Option<Transfer>,
 }
 
-/// A leadership transfer: to whom, and since when.
+/// A leadership transfer, with its target and start time.
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Transfer {
     pub(super) to: ReplicaId,
@@ -85,19 +84,19 @@ impl Leader {
         self.peers.iter_mut().find(|peer| peer.id == id)
     }
 
-    /// The voters for which `is` returns true.
-    pub(super) fn those(&self, is: impl Fn(&Progress) -> bool) -> ReplicaSet {
-        self.peers.iter().filter(|peer| is(peer)).map(|peer| peer.id).collect()
+    /// The voters whose progress satisfies `predicate`.
+    pub(super) fn voters_where(&self, predicate: impl Fn(&Progress) -> bool) -> ReplicaSet {
+        self.peers.iter().filter(|peer| predicate(peer)).map(|peer| peer.id).collect()
     }
 }
 
-/// A replica that asks for votes.
+/// A replica that is requesting votes.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Candidate {
-    /// It asks for pre-votes; the new term has not begun.
+    /// Whether this is the pre-vote phase, before the new term has begun.
     pub(super) pre_vote: bool,
     /// The voters that granted their vote.
     pub(super) votes: ReplicaSet,
-    /// The old leader asked for this election.
+    /// Whether this election is a leadership transfer.
     pub(super) transfer: bool,
 }

@@ -1,4 +1,4 @@
-//! The slots that a replica keeps: promises, votes and decisions, from its base on.
+//! The slot log: a replica's promises, votes and decisions from its compaction base on.
 
 use concur_core::{Ballot, Value, wire_enum, wire_struct};
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ pub struct Vote {
     pub value: Value,
 }
 
-/// One slot in a record of a checkpoint.
+/// A slot's state as stored in a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Kept {
+pub enum StoredSlot {
     /// The slot is undecided, as far as the replica knows.
     Open {
         /// The highest ballot promised for this slot.
-        joined: Ballot,
+        promised: Ballot,
         /// The last vote, if there is one.
         vote: Option<Vote>,
     },
@@ -31,7 +31,7 @@ pub enum Kept {
 }
 
 wire_struct!(Vote { ballot, value });
-wire_enum!(Kept { 0 => Open { joined, vote }, 1 => Decided { value } });
+wire_enum!(StoredSlot { 0 => Open { promised, vote }, 1 => Decided { value } });
 
 /// One slot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -39,7 +39,7 @@ pub(crate) enum Slot {
     /// Undecided, as far as this replica knows.
     Open {
         /// The highest ballot promised for this slot, in protocols that promise slot by slot.
-        joined: Ballot,
+        promised: Ballot,
         /// The last vote.
         vote: Option<(Ballot, Arc<Value>)>,
     },
@@ -49,7 +49,7 @@ pub(crate) enum Slot {
 
 impl Default for Slot {
     fn default() -> Self {
-        Self::Open { joined: Ballot::default(), vote: None }
+        Self::Open { promised: Ballot::default(), vote: None }
     }
 }
 
@@ -62,28 +62,28 @@ impl Slot {
     }
 }
 
-/// One lane of slots. The slots below the base are decided and truncated: applied state replaces them.
+/// One lane of slots. The slots below the base are decided, compacted and replaced by the applied state.
 ///
-/// Assertions check that the promised ballot of a slot never falls, that votes never go back to a lower ballot, that nobody promises or
-/// votes in a decided slot, and that a slot is never decided differently.
+/// Assertions check that a slot's promised ballot never decreases, that votes never return to a lower ballot, that a decided slot gets no
+/// promise or vote, and that a slot is never decided with two different values.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Slots {
     base: u64,
-    kept: BTreeMap<u64, Slot>,
+    entries: BTreeMap<u64, Slot>,
     /// Every slot below this one is decided.
     decided: u64,
     /// This replica knows of no slot from this one on.
     known: u64,
-    /// The size of all values kept, in bytes.
+    /// The size of all retained values, in bytes.
     bytes: u64,
-    /// This replica no longer needs the slots below this one and keeps them for lagging replicas. Never below the base.
+    /// The slots below this one are no longer needed locally, and retained only for lagging replicas. Never below the base.
     floor: u64,
     /// The size of the values below `floor`, in bytes.
     floor_bytes: u64,
 }
 
 impl Slots {
-    /// The first slot kept.
+    /// The first retained slot.
     pub(crate) fn base(&self) -> u64 {
         self.base
     }
@@ -93,69 +93,69 @@ impl Slots {
         self.decided
     }
 
-    /// One more than the last slot that this replica knows of.
+    /// One past the highest slot known to this replica.
     pub(crate) fn known(&self) -> u64 {
         self.known
     }
 
-    /// Learns that the slots below `known` exist: somebody used the last of them, or waits for it.
-    pub(crate) fn hear_of(&mut self, known: u64) {
+    /// Learns that the slots below `known` exist, because some replica has used or is waiting for the last of them.
+    pub(crate) fn observe_slots_below(&mut self, known: u64) {
         self.known = self.known.max(known);
     }
 
-    /// How many slots are kept, and how many bytes their values take.
+    /// The number of retained slots and the size of their values in bytes.
     pub(crate) fn retained(&self) -> (u64, u64) {
-        (self.kept.len() as u64, self.bytes)
+        (self.entries.len() as u64, self.bytes)
     }
 
-    /// Whether the slot is known to be decided, truncated or not.
+    /// Whether the slot is known to be decided, whether compacted or not.
     pub(crate) fn is_decided(&self, slot: u64) -> bool {
-        slot < self.decided || matches!(self.kept.get(&slot), Some(Slot::Decided(_)))
+        slot < self.decided || matches!(self.entries.get(&slot), Some(Slot::Decided(_)))
     }
 
-    /// The decided value, if it is known and not truncated.
+    /// The decided value, if it is known and not compacted.
     pub(crate) fn value(&self, slot: u64) -> Option<&Arc<Value>> {
-        match self.kept.get(&slot)? {
+        match self.entries.get(&slot)? {
             Slot::Decided(value) => Some(value),
             Slot::Open { .. } => None,
         }
     }
 
-    /// The slot, if anything is kept of it.
+    /// The slot's state, if any is stored.
     pub(crate) fn get(&self, slot: u64) -> Option<&Slot> {
-        self.kept.get(&slot)
+        self.entries.get(&slot)
     }
 
     /// The vote in an undecided slot.
     pub(crate) fn vote(&self, slot: u64) -> Option<(Ballot, &Arc<Value>)> {
-        match self.kept.get(&slot)? {
+        match self.entries.get(&slot)? {
             Slot::Open { vote, .. } => vote.as_ref().map(|(ballot, value)| (*ballot, value)),
             Slot::Decided(_) => None,
         }
     }
 
     /// The highest ballot promised for an undecided slot.
-    pub(crate) fn joined(&self, slot: u64) -> Ballot {
-        match self.kept.get(&slot) {
-            Some(Slot::Open { joined, .. }) => *joined,
+    pub(crate) fn promised(&self, slot: u64) -> Ballot {
+        match self.entries.get(&slot) {
+            Some(Slot::Open { promised, .. }) => *promised,
             _ => Ballot::default(),
         }
     }
 
     /// Promises a ballot for one undecided slot. The caller persists the promise.
-    pub(crate) fn join(&mut self, slot: u64, ballot: Ballot) {
+    pub(crate) fn promise(&mut self, slot: u64, ballot: Ballot) {
         assert!(!self.is_decided(slot), "a decided slot needs no ballot");
-        self.hear_of(slot + 1);
-        if let Slot::Open { joined, .. } = self.kept.entry(slot).or_default() {
-            assert!(ballot >= *joined, "the promised ballot must not fall");
-            *joined = ballot;
+        self.observe_slots_below(slot + 1);
+        if let Slot::Open { promised, .. } = self.entries.entry(slot).or_default() {
+            assert!(ballot >= *promised, "the promised ballot must not fall");
+            *promised = ballot;
         }
     }
 
-    /// Votes for a value in an undecided slot, which promises the ballot too. The caller persists the vote.
+    /// Accepts a value in an undecided slot, which also promises the ballot. The caller persists the vote.
     pub(crate) fn accept(&mut self, slot: u64, ballot: Ballot, value: Arc<Value>) {
-        self.join(slot, ballot);
-        let entry = self.kept.entry(slot).or_default();
+        self.promise(slot, ballot);
+        let entry = self.entries.entry(slot).or_default();
         self.bytes -= entry.size_bytes();
         if let Slot::Open { vote, .. } = entry {
             assert!(vote.as_ref().is_none_or(|(before, _)| *before <= ballot), "a vote must not go back to a lower ballot");
@@ -164,13 +164,13 @@ impl Slots {
         self.bytes += entry.size_bytes();
     }
 
-    /// Learns the decision of a slot; true if it is new. Panics if the slot was decided differently.
+    /// Records a slot's decision and returns true if it is new. Panics if the slot was decided with a different value.
     pub(crate) fn decide(&mut self, slot: u64, value: Arc<Value>) -> bool {
-        self.hear_of(slot + 1);
+        self.observe_slots_below(slot + 1);
         if slot < self.base {
             return false;
         }
-        let entry = self.kept.entry(slot).or_default();
+        let entry = self.entries.entry(slot).or_default();
         if let Slot::Decided(before) = entry {
             assert_eq!(*before, value, "slot {slot} must not be decided twice, differently");
             return false;
@@ -183,57 +183,63 @@ impl Slots {
     }
 
     fn advance(&mut self) {
-        while matches!(self.kept.get(&self.decided), Some(Slot::Decided(_))) {
+        while matches!(self.entries.get(&self.decided), Some(Slot::Decided(_))) {
             self.decided += 1;
         }
     }
 
-    /// Applied state here covers every slot below this one, so all of them are decided. Drops them, except for known decisions that are
-    /// still kept for lagging replicas. True if this is new.
-    pub(crate) fn cover(&mut self, below: u64) -> bool {
+    /// Records that the applied state covers every slot below `below`, so all of them are decided. If that extends the decided prefix,
+    /// drops those slots and returns true; otherwise the known decisions stay for lagging replicas.
+    pub(crate) fn mark_applied(&mut self, below: u64) -> bool {
         if below <= self.decided {
             return false;
         }
-        self.hear_of(below);
-        let rest = self.kept.split_off(&below);
+        self.observe_slots_below(below);
+        let rest = self.entries.split_off(&below);
         self.bytes = rest.values().map(Slot::size_bytes).sum();
-        self.kept = rest;
+        self.entries = rest;
         (self.base, self.floor, self.floor_bytes, self.decided) = (below, below, 0, below);
         self.advance();
         true
     }
 
-    /// This replica no longer needs the slots below `floor`. Drops the oldest of them until the rest take at most `bytes_max`.
-    pub(crate) fn forget(&mut self, floor: u64, bytes_max: usize) {
-        self.forget_but(floor, bytes_max, [0, u64::MAX], bytes_max);
+    /// Marks the slots below `floor` as no longer needed locally, and drops the oldest of them until the rest fit in `bytes_max`.
+    pub(crate) fn compact(&mut self, floor: u64, bytes_max: usize) {
+        self.compact_retaining(floor, bytes_max, [0, u64::MAX], bytes_max);
     }
 
-    /// This replica no longer needs the slots below `floor`. Of these, some voter lacks those from `all` on, and some live voter those from
-    /// `living` on. Keeps the former up to `bytes_max` and the latter up to `held_bytes_max`.
-    pub(crate) fn forget_but(&mut self, floor: u64, bytes_max: usize, [all, living]: [u64; 2], held_bytes_max: usize) {
+    /// Like [`compact`](Self::compact), taking peers into account. Some voter lacks the slots from `needed_by_any` on, which are retained
+    /// up to `bytes_max`. Some live voter lacks those from `needed_by_live` on, which are retained up to `live_bytes_max`.
+    pub(crate) fn compact_retaining(
+        &mut self,
+        floor: u64,
+        bytes_max: usize,
+        [needed_by_any, needed_by_live]: [u64; 2],
+        live_bytes_max: usize,
+    ) {
         while self.floor < floor.min(self.decided) {
-            self.floor_bytes += self.kept.get(&self.floor).map_or(0, Slot::size_bytes);
+            self.floor_bytes += self.entries.get(&self.floor).map_or(0, Slot::size_bytes);
             self.floor += 1;
         }
         while self.base < self.floor {
             let (slot, bytes) = (self.base, self.floor_bytes);
-            if !(slot < all || (slot < living && bytes > bytes_max as u64) || bytes > held_bytes_max as u64) {
+            if !(slot < needed_by_any || (slot < needed_by_live && bytes > bytes_max as u64) || bytes > live_bytes_max as u64) {
                 return;
             }
-            let size = self.kept.remove(&slot).map_or(0, |slot| slot.size_bytes());
+            let size = self.entries.remove(&slot).map_or(0, |slot| slot.size_bytes());
             self.bytes -= size;
             self.floor_bytes -= size;
             self.base += 1;
         }
     }
 
-    /// The decisions from a slot on, up to the first gap or `bytes_max`, but at least one if there is one.
+    /// The decisions starting at `slot`, up to the first gap or `bytes_max`, but at least one if any exist.
     pub(crate) fn decided_from(&self, slot: u64, bytes_max: usize) -> Vec<Value> {
         let (mut out, mut bytes) = (Vec::new(), 0);
-        for (place, (&number, kept)) in self.kept.range(slot..).enumerate() {
-            let Slot::Decided(value) = kept else { break };
+        for (offset, (&number, state)) in self.entries.range(slot..).enumerate() {
+            let Slot::Decided(value) = state else { break };
             bytes += value.size_bytes();
-            if number != slot + place as u64 || (place > 0 && bytes > bytes_max) {
+            if number != slot + offset as u64 || (offset > 0 && bytes > bytes_max) {
                 break;
             }
             out.push(Value::clone(value));
@@ -241,7 +247,7 @@ impl Slots {
         out
     }
 
-    /// The undecided slots below `known`, in order, including those of which nothing is kept.
+    /// The undecided slots below `known`, in order, including those with no stored state.
     pub(crate) fn holes(&self) -> impl Iterator<Item = u64> + '_ {
         (self.decided..self.known).filter(|&slot| !self.is_decided(slot))
     }
@@ -251,49 +257,49 @@ impl Slots {
         (self.decided.max(slot)..self.known).filter(|&slot| !self.is_decided(slot))
     }
 
-    /// Everything kept, by slot.
+    /// All retained slots, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Slot)> {
-        self.kept.iter().map(|(&slot, kept)| (slot, kept))
+        self.entries.iter().map(|(&slot, state)| (slot, state))
     }
 
-    /// Everything kept from a slot on.
+    /// The retained slots starting at `slot`.
     pub(crate) fn iter_from(&self, slot: u64) -> impl Iterator<Item = (u64, &Slot)> {
-        self.kept.range(slot..).map(|(&slot, kept)| (slot, kept))
+        self.entries.range(slot..).map(|(&slot, state)| (slot, state))
     }
 
-    /// The slots as a checkpoint keeps them.
-    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, Kept)> + '_ {
-        self.iter().map(|(slot, kept)| {
-            let kept = match kept {
-                Slot::Open { joined, vote } => {
+    /// The retained slots in checkpoint form.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, StoredSlot)> + '_ {
+        self.iter().map(|(slot, state)| {
+            let state = match state {
+                Slot::Open { promised, vote } => {
                     let vote = vote.as_ref().map(|(ballot, value)| Vote { ballot: *ballot, value: Value::clone(value) });
-                    Kept::Open { joined: *joined, vote }
+                    StoredSlot::Open { promised: *promised, vote }
                 }
-                Slot::Decided(value) => Kept::Decided { value: Value::clone(value) },
+                Slot::Decided(value) => StoredSlot::Decided { value: Value::clone(value) },
             };
-            (slot, kept)
+            (slot, state)
         })
     }
 
-    /// Restores a slot from a checkpoint; false if the record is impossible.
-    pub(crate) fn restore(&mut self, slot: u64, kept: Kept) -> bool {
-        match kept {
-            Kept::Open { joined, vote } => {
-                let sane = vote.as_ref().is_none_or(|vote| vote.ballot <= joined) && !self.is_decided(slot);
-                if sane {
+    /// Restores a slot from a checkpoint. Returns false if the record is inconsistent.
+    pub(crate) fn restore(&mut self, slot: u64, state: StoredSlot) -> bool {
+        match state {
+            StoredSlot::Open { promised, vote } => {
+                let valid = vote.as_ref().is_none_or(|vote| vote.ballot <= promised) && !self.is_decided(slot);
+                if valid {
                     if let Some(Vote { ballot, value }) = vote {
                         self.accept(slot, ballot, Arc::new(value));
                     }
-                    self.join(slot, joined);
+                    self.promise(slot, promised);
                 }
-                sane
+                valid
             }
-            Kept::Decided { value } => {
-                let sane = self.value(slot).is_none_or(|before| **before == value);
-                if sane {
+            StoredSlot::Decided { value } => {
+                let valid = self.value(slot).is_none_or(|before| **before == value);
+                if valid {
                     self.decide(slot, Arc::new(value));
                 }
-                sane
+                valid
             }
         }
     }
@@ -309,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_decided_advances_over_earlier_decisions() {
+    fn decided_prefix_advances_over_earlier_decisions() {
         let mut slots = Slots::default();
         slots.accept(0, ballot(1), Arc::new(Value::Noop));
         assert!(slots.decide(1, Arc::new(Value::Noop)));
@@ -323,43 +329,43 @@ mod tests {
     }
 
     #[test]
-    fn slots_cover_drops_what_applied_state_replaces() {
+    fn mark_applied_drops_the_covered_slots() {
         let mut slots = Slots::default();
         slots.accept(0, ballot(1), Arc::new(Value::Noop));
         slots.accept(5, ballot(2), Arc::new(Value::Noop));
         slots.decide(3, Arc::new(Value::Noop));
-        assert!(slots.cover(3));
-        assert!(!slots.cover(2));
+        assert!(slots.mark_applied(3));
+        assert!(!slots.mark_applied(2));
         assert_eq!((slots.base(), slots.decided(), slots.known()), (3, 4, 6));
         assert_eq!(slots.vote(5).map(|(ballot, _)| ballot), Some(ballot(2)));
-        slots.forget(9, 0);
+        slots.compact(9, 0);
         assert_eq!((slots.base(), slots.decided()), (4, 4));
         assert_eq!(slots.retained(), (1, 1));
     }
 
     #[test]
-    fn slots_keep_what_live_voters_lack_within_bounds() {
+    fn compaction_retains_slots_for_live_voters_within_limits() {
         let mut slots = Slots::default();
         assert!((0..9).all(|slot| slots.decide(slot, Arc::new(Value::Noop))));
-        slots.forget_but(8, 100, [3, 5], 100);
+        slots.compact_retaining(8, 100, [3, 5], 100);
         assert_eq!(slots.base(), 3, "every voter has the slots below");
-        slots.forget_but(8, 0, [3, 5], 100);
+        slots.compact_retaining(8, 0, [3, 5], 100);
         assert_eq!(slots.base(), 5, "every live voter has them");
-        slots.forget_but(8, 0, [3, 5], 1);
-        assert_eq!(slots.base(), 7, "even live voters are waited for within bounds only");
+        slots.compact_retaining(8, 0, [3, 5], 1);
+        assert_eq!(slots.base(), 7, "retention for live voters is bounded too");
     }
 
     #[test]
     fn slots_are_restored_from_a_checkpoint() {
         let mut slots = Slots::default();
         slots.accept(1, ballot(1), Arc::new(Value::Noop));
-        slots.join(1, ballot(4));
+        slots.promise(1, ballot(4));
         slots.decide(0, Arc::new(Value::Noop));
-        let mut again = Slots::default();
-        for (slot, kept) in slots.records() {
-            assert!(again.restore(slot, kept));
+        let mut restored = Slots::default();
+        for (slot, state) in slots.records() {
+            assert!(restored.restore(slot, state));
         }
-        assert_eq!(again, slots);
-        assert!(!again.restore(0, Kept::Open { joined: ballot(1), vote: None }));
+        assert_eq!(restored, slots);
+        assert!(!restored.restore(0, StoredSlot::Open { promised: ballot(1), vote: None }));
     }
 }

@@ -1,16 +1,16 @@
-//! What the slot protocols share: the votes and decisions of a lane, how a replica learns decisions that it missed, and how it finds out
-//! what a read must wait for, from a quorum or from the leader.
+//! Building blocks shared by the slot-based protocols: the slot log, catch-up, quorum reads and read index.
 //!
-//! This module knows no protocol. Each protocol has its own ballots, quorums and timers, and decides what a vote means and when it counts.
+//! This module is protocol-agnostic. Each protocol has its own ballots, quorums and timers, and defines what a vote means and when it
+//! counts.
 
-pub(super) mod index;
-pub(super) mod learn;
+pub(super) mod catch_up;
 mod log;
-mod read;
+mod quorum_read;
+pub(super) mod read_index;
 
-pub(crate) use index::{Forwarded, LeaderReads, READ_FORWARDED, READ_SERVED, ReadIndex};
-pub use learn::Learn;
-pub(crate) use learn::{Lesson, Peers};
-pub use log::{Kept, Vote};
+pub use catch_up::CatchUp;
+pub(crate) use catch_up::{CatchUpOutcome, PeerTracker};
 pub(crate) use log::{Slot, Slots};
-pub(crate) use read::Reads;
+pub use log::{StoredSlot, Vote};
+pub(crate) use quorum_read::QuorumReads;
+pub(crate) use read_index::{ForwardedReads, LeaderReads, READ_FORWARDED, READ_SERVED, ReadIndex};

@@ -1,10 +1,10 @@
-//! Accounts and the changes of users and roles, with their encodings.
+//! Accounts, permissions and auth commands, with their encodings.
 
 use bytes::Bytes;
 use concur_core::{wire_enum, wire_newtype, wire_struct};
 use std::fmt;
 
-/// The revision of users and roles; each change adds one.
+/// The auth revision: a counter that each change of users or roles increments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct AuthRevision(pub u64);
 
@@ -23,62 +23,62 @@ wire_newtype!(AuthRevision);
 
 /// The account that sent a command or query.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Asker {
-    /// Unknown, which is enough while auth is off.
+pub enum Account {
+    /// Anonymous. Accepted only while auth is disabled.
     #[default]
     Nobody,
-    /// The node itself, which may do everything. Front ends never accept this from outside.
+    /// The node itself, which has every permission. Frontends never accept this from a client.
     Node,
-    /// A user, whose token was read at a revision.
+    /// An authenticated user.
     User {
-        /// The name.
+        /// The user name.
         name: String,
-        /// The revision.
+        /// The auth revision at which the user's token was validated.
         revision: AuthRevision,
     },
 }
 
-/// What a permission permits.
+/// The kind of access that a permission grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Access {
-    /// To read.
+    /// Read access.
     Read,
-    /// To write and delete.
+    /// Write and delete access.
     Write,
-    /// Both.
+    /// Read, write and delete access.
     ReadWrite,
 }
 
-/// What is permitted on a key, or on a range of keys.
+/// A permission on a key or a key range.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Permission {
-    /// To read, to write, or both.
+    /// The kind of access.
     pub access: Access,
-    /// The key, or the first of the range; never empty.
+    /// The key, or the start of the range; never empty.
     pub key: Bytes,
-    /// The key behind the last; empty for one key, `\0` for every key from the first on.
+    /// The exclusive end of the range; empty for a single key, `\0` for no upper bound.
     pub range_end: Bytes,
 }
 
-/// A change of users and roles.
+/// A command that changes users or roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthCommand {
-    /// Turns auth on.
+    /// Enables auth.
     Enable,
-    /// Turns auth off; every token becomes void.
+    /// Disables auth and invalidates every token.
     Disable,
-    /// Tells every node about a token. Only a node may send this, after it has checked the password.
+    /// Replicates a new token to every node. Only a node may send this, after it has checked the password.
     Authenticate {
         /// The user.
         user: String,
         /// A digest of the token.
         token: Bytes,
-        /// The revision at which the password was checked; at any other the command is refused.
+        /// The auth revision at which the password was checked. The command is rejected at any other revision.
         revision: AuthRevision,
     },
     /// Adds a user.
     UserAdd {
-        /// The name.
+        /// The user name.
         name: String,
         /// A hash of the password.
         password: Bytes,
@@ -87,24 +87,24 @@ pub enum AuthCommand {
     },
     /// Deletes a user.
     UserDelete {
-        /// The name.
+        /// The user name.
         name: String,
     },
-    /// Changes a user's password; the user's tokens become void.
+    /// Changes a user's password and invalidates the user's tokens.
     UserChangePassword {
-        /// The name.
+        /// The user name.
         name: String,
         /// A hash of the password.
         password: Bytes,
     },
-    /// Gives a user a role.
+    /// Grants a role to a user.
     UserGrantRole {
         /// The user.
         name: String,
         /// The role.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     UserRevokeRole {
         /// The user.
         name: String,
@@ -113,33 +113,33 @@ pub enum AuthCommand {
     },
     /// Adds a role without permissions.
     RoleAdd {
-        /// The name.
+        /// The role name.
         name: String,
     },
     /// Deletes a role, and removes it from all users.
     RoleDelete {
-        /// The name.
+        /// The role name.
         name: String,
     },
-    /// Gives a role a permission, which replaces one on the same keys.
+    /// Grants a permission to a role, replacing any permission on the same range.
     RoleGrantPermission {
         /// The role.
         name: String,
         /// The permission, which must be present.
         permission: Option<Permission>,
     },
-    /// Removes a role's permission on exactly these keys.
+    /// Revokes a role's permission on exactly this range.
     RoleRevokePermission {
         /// The role.
         name: String,
         /// The key, as it was granted.
         key: Bytes,
-        /// The range's end, as it was granted.
+        /// The range end, as it was granted.
         range_end: Bytes,
     },
 }
 
-wire_enum!(Asker { 0 => Nobody, 1 => Node, 2 => User { name, revision } });
+wire_enum!(Account { 0 => Nobody, 1 => Node, 2 => User { name, revision } });
 wire_enum!(Access { 0 => Read, 1 => Write, 2 => ReadWrite });
 wire_struct!(Permission { access, key, range_end });
 wire_enum!(AuthCommand {

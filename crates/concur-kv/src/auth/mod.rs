@@ -1,64 +1,64 @@
-//! Access control: users, roles, and the permissions of roles, by the rules of etcd v3.
+//! Role-based access control, with the semantics of etcd v3.
 //!
-//! A user has a password hash and roles. A role has permissions, each to read, write or both, on one key or a range of keys. The role
-//! `root` may do everything. None of this applies until auth is enabled, which needs a user `root` with the role `root`.
+//! A user has a password hash and roles. A role has permissions, each granting read or write access, or both, to a key or a key range. The
+//! `root` role has every permission. Nothing is enforced until auth is enabled, which requires a `root` user with the `root` role.
 //!
-//! **Where permissions are checked.** A command carries the account that sent it ([`Asker`]) and the revision of users and roles at which
-//! that account was read. Every replica checks the command when it applies it, against the users and roles at that point of the order
-//! (`judge.rs`). So a user that lost a permission before the command was ordered is refused, whichever member took the command. If the
-//! account was read at an older revision, the command is refused, and the client retries with a fresh token. Reads are checked when they
-//! are answered. A command or query without an account is accepted only while auth is off; a node marks its own proposals as such.
+//! **Where permissions are checked.** A command carries its sender's [`Account`] and the auth revision at which that account was resolved.
+//! Every replica checks the command when it applies it, against the users and roles at that point in the log (`authorisation.rs`). So a
+//! user who lost a permission before the command was ordered is rejected, whichever member received the command. If the account was
+//! resolved at an older auth revision, the command is rejected and the client retries with a fresh token. Reads are checked when they are
+//! served. A request without an account is accepted only while auth is disabled; a node marks its own proposals.
 //!
-//! **What is stored.** Users, roles, whether auth is on, and the revision are part of the durable image (`image.rs`) and of the digest.
-//! Every change except enabling adds one to the revision. Each user's permissions are also kept merged into intervals (`grants.rs`), so
-//! that a check is one search.
+//! **What is stored.** Users, roles, the enabled flag and the auth revision are part of the stored state (`stored_state.rs`) and of the
+//! digest. Every change except enabling increments the auth revision. Each user's permissions are also cached as merged intervals
+//! (`grants.rs`), so a check is one binary search.
 //!
-//! **Tokens** are not part of the state, because they expire by clocks. Authenticating is still a command, so that every node learns of the
-//! token ([`Auth::assigned`]). [`Auth::holds`] says whether a token is still valid as far as users and passwords go. The store sees only a
-//! digest of each token, so the log holds nothing that grants access.
+//! **Tokens** are not part of the state, because they expire by wall clock. Authentication is still a command, so that every node learns of
+//! the token ([`Auth::assigned`]). [`Auth::is_token_valid`] checks that no change of user or password has invalidated a token. The store
+//! sees only a digest of each token, so the log holds no credentials that grant access.
 //!
-//! Not here: plain passwords, hashing, tokens and their lifetime, certificates, and which gRPC call needs which permission.
+//! Not here: plaintext passwords, hashing, tokens and their lifetime, certificates, and which gRPC call needs which permission.
 
 mod account;
-mod change;
+mod authorisation;
 mod command;
 mod grants;
-mod image;
-mod judge;
+mod mutation;
+mod stored_state;
 
-pub(crate) use account::{COMMAND_AS, QUERY_AS, put_account};
-pub use account::{command_as, query_as};
-pub use command::{Access, Asker, AuthCommand, AuthRevision, Permission};
+pub(crate) use account::{COMMAND_AS_TAG, QUERY_AS_TAG, put_account};
+pub use account::{command_with_account, query_with_account};
+pub use command::{Access, Account, AuthCommand, AuthRevision, Permission};
 
 use crate::KvError;
 use bytes::Bytes;
 use concur_core::wire_struct;
 use grants::Grants;
-pub(crate) use image::AUTH;
-pub use image::PortableAuth;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+pub(crate) use stored_state::AUTH_PREFIX;
+pub use stored_state::PortableAuth;
 
-/// The user that enabling auth requires, and the role that may do everything.
+/// The name of the user that enabling auth requires, and of the role that has every permission.
 pub const ROOT: &str = "root";
 
-/// How many assigned tokens are remembered until the node has read them. The holder of an older one authenticates again.
-const ASSIGNED_MAX: usize = 4096;
+/// How many assigned tokens are buffered for the node to read. The holder of an evicted token must authenticate again.
+const ASSIGNED_TOKENS_MAX: usize = 4096;
 
-/// Users, roles, and whether auth is on.
+/// The auth state: users, roles, and whether auth is enabled.
 #[derive(Debug)]
 pub struct Auth {
     enabled: bool,
     revision: AuthRevision,
-    /// The revision at which auth was last disabled: tokens assigned before it are void.
+    /// The revision at which auth was last disabled. Tokens assigned before it are invalid.
     disabled_at: AuthRevision,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
-    /// The entries that the durable image lacks.
-    dirty: BTreeSet<image::Entry>,
-    /// The tokens assigned lately, oldest first, and how many came before them. Not part of the image.
-    assigned: VecDeque<Assigned>,
-    assigned_before: u64,
-    /// How often anything above has changed in this process.
+    /// The entries whose changes are not yet in the stored state.
+    dirty: BTreeSet<stored_state::EntryId>,
+    /// Recently assigned tokens, oldest first, and how many older ones were evicted. Not part of the stored state.
+    assigned: VecDeque<AssignedToken>,
+    evicted_tokens: u64,
+    /// Counts changes to the fields above in this process.
     changes: u64,
 }
 
@@ -69,40 +69,40 @@ pub struct User {
     pub password: Bytes,
     /// Whether the user authenticates only by certificate.
     pub no_password: bool,
-    /// The roles, in order.
+    /// The user's roles, sorted.
     pub roles: BTreeSet<String>,
-    /// The revision at which the user was added or the password last changed. Tokens assigned before it are void.
-    since: AuthRevision,
-    /// What the roles permit, merged.
+    /// The revision at which the user was added or the password last changed. Tokens assigned before it are invalid.
+    tokens_valid_from: AuthRevision,
+    /// The merged permissions of all the roles.
     grants: Grants,
 }
 
 /// A role.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Role {
-    /// What it permits, by key.
+    /// The role's permissions, sorted by key.
     pub permissions: Vec<Permission>,
 }
 
 /// A token that was assigned to a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Assigned {
-    /// A digest of it.
+pub struct AssignedToken {
+    /// A digest of the token.
     pub token: Bytes,
     /// The user.
     pub user: String,
-    /// The revision at which it was.
+    /// The auth revision at which the token was assigned.
     pub revision: AuthRevision,
 }
 
-/// Whether auth is on, and the revision.
+/// The response to an auth status query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AuthStatus {
     /// The store's revision.
     pub revision: crate::Revision,
-    /// Whether users and roles matter.
+    /// Whether auth is enabled.
     pub enabled: bool,
-    /// The revision of users and roles.
+    /// The auth revision.
     pub auth_revision: AuthRevision,
 }
 
@@ -119,46 +119,54 @@ impl Default for Auth {
             roles: BTreeMap::new(),
             dirty: BTreeSet::new(),
             assigned: VecDeque::new(),
-            assigned_before: 0,
+            evicted_tokens: 0,
             changes: 0,
         }
     }
 }
 
 impl Auth {
-    /// Whether auth is on.
+    /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// The revision of users and roles: 1 at first.
+    /// The auth revision, which starts at 1.
     pub fn revision(&self) -> AuthRevision {
         self.revision
     }
 
-    /// All users, by name.
+    /// All users, sorted by name.
     pub fn users(&self) -> impl Iterator<Item = (&str, &User)> {
         self.users.iter().map(|(name, user)| (name.as_str(), user))
     }
 
-    /// All roles, by name.
+    /// All roles, sorted by name.
     pub fn roles(&self) -> impl Iterator<Item = (&str, &Role)> {
         self.roles.iter().map(|(name, role)| (name.as_str(), role))
     }
 
-    /// A user.
+    /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
     }
 
-    /// What a role permits. That of `root` is everything, whatever was granted to it.
+    /// A role's permissions. The `root` role has full access, whatever was granted to it.
+    ///
+    /// # Errors
+    ///
+    /// [`KvError::RoleNotFound`] if there is no such role.
     pub fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, KvError> {
         let permissions = &self.roles.get(role).ok_or(KvError::RoleNotFound)?.permissions;
         let everything = || Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(&[0]) };
         Ok(if role == ROOT { vec![everything()] } else { permissions.clone() })
     }
 
-    /// The hash that the user's password must match, and the present revision.
+    /// The user's password hash, and the current auth revision.
+    ///
+    /// # Errors
+    ///
+    /// [`KvError::AuthNotEnabled`], [`KvError::AuthFailed`] for an unknown user, or [`KvError::NoPasswordUser`].
     pub fn password_of(&self, user: &str) -> Result<(Bytes, AuthRevision), KvError> {
         if !self.enabled {
             return Err(KvError::AuthNotEnabled);
@@ -167,25 +175,25 @@ impl Auth {
         if user.no_password { Err(KvError::NoPasswordUser) } else { Ok((user.password.clone(), self.revision)) }
     }
 
-    /// Whether a token assigned to a user at a revision is still valid, as far as users and passwords go.
-    pub fn holds(&self, user: &str, at: AuthRevision) -> bool {
-        self.enabled && at >= self.disabled_at && self.users.get(user).is_some_and(|user| at >= user.since)
+    /// Whether a token assigned to a user at an auth revision is still valid. Expiry is not checked.
+    pub fn is_token_valid(&self, user: &str, assigned_at: AuthRevision) -> bool {
+        self.enabled && assigned_at >= self.disabled_at && self.users.get(user).is_some_and(|user| assigned_at >= user.tokens_valid_from)
     }
 
-    /// A number that changes whenever users, roles or assigned tokens do. It has no meaning outside this process.
+    /// A process-local counter that changes whenever users, roles or assigned tokens do.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// The tokens assigned after the first `seen` ones, as far as they are remembered, and how many were ever assigned.
-    pub fn assigned(&self, seen: u64) -> (impl Iterator<Item = &Assigned>, u64) {
-        let skip = usize::try_from(seen.saturating_sub(self.assigned_before)).unwrap_or(usize::MAX);
-        (self.assigned.iter().skip(skip), self.assigned_before + self.assigned.len() as u64)
+    /// The buffered tokens that were assigned after the first `seen`, and the total number ever assigned.
+    pub fn assigned(&self, seen: u64) -> (impl Iterator<Item = &AssignedToken>, u64) {
+        let skip = usize::try_from(seen.saturating_sub(self.evicted_tokens)).unwrap_or(usize::MAX);
+        (self.assigned.iter().skip(skip), self.evicted_tokens + self.assigned.len() as u64)
     }
 
-    /// Replaces an earlier state in the same process: the counters above continue.
-    pub(crate) fn follow(&mut self, before: &Self) {
-        self.assigned_before = before.assigned_before + before.assigned.len() as u64;
-        self.changes = before.changes + 1;
+    /// Continues the process-local counters of the state that this one replaces.
+    pub(crate) fn inherit_counters(&mut self, previous: &Self) {
+        self.evicted_tokens = previous.evicted_tokens + previous.assigned.len() as u64;
+        self.changes = previous.changes + 1;
     }
 }

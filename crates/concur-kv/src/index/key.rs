@@ -1,4 +1,4 @@
-//! Keys as the index compares them. A search waits for memory most of its time, so it makes no calls and follows few pointers.
+//! Key comparison for the index. A search is memory-bound, so this code avoids calls and pointer chasing.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -7,7 +7,7 @@ use std::ops::Deref;
 const SHORT_BYTES_MAX: usize = 46;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// The order of slices, eight bytes at a time.
+/// Compares slices lexicographically, eight bytes at a time.
 #[inline]
 pub(super) fn compare(a: &[u8], b: &[u8]) -> Ordering {
     let Some(last) = a.len().min(b.len()).checked_sub(8).filter(|last| *last < CACHE_LINE_BYTES) else { return a.cmp(b) };
@@ -16,23 +16,23 @@ pub(super) fn compare(a: &[u8], b: &[u8]) -> Ordering {
     while at < last && word(a, at) == word(b, at) {
         at += 8;
     }
-    // The last word may overlap those that were equal.
+    // The last word may overlap bytes that are already known to be equal.
     (word(a, at.min(last)), a.len()).cmp(&(word(b, at.min(last)), b.len()))
 }
 
-/// Has the processor load the first lines of a buffer all at once; a binary search would wait for one after the other.
+/// Prefetches the first cache lines of a buffer in parallel; a binary search would miss on them one after another.
 #[inline]
-pub(super) fn preload<T: Copy + Into<u32>>(items: &[T]) {
+pub(super) fn prefetch<T: Copy + Into<u32>>(items: &[T]) {
     touch(items.iter().step_by(CACHE_LINE_BYTES / size_of::<T>()).take(24).copied());
 }
 
-/// Reads these numbers, although nothing needs them.
+/// Reads the numbers only to bring them into the CPU cache.
 #[inline]
 pub(super) fn touch(numbers: impl Iterator<Item = impl Into<u32>>) {
     std::hint::black_box(numbers.fold(0, |all, number| all ^ number.into()));
 }
 
-/// A key between two leaves. A short one has no allocation.
+/// A fence key: the separator between two leaves. Short keys are stored inline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Fence {
     Short(u8, [u8; SHORT_BYTES_MAX]),

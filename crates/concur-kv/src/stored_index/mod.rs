@@ -1,7 +1,7 @@
-//! The stored index: a rolling copy of the [index](crate::index), from which a large store starts without reading its values.
+//! The stored index: an incremental checkpoint of the [index](crate::index), from which a large store starts without reading its values.
 //!
-//! The store walks its versions in order of key and place, round after round, and writes them in *parts*. Each part goes on where the one
-//! before it ended, and names the revision at which it was taken. A part is deleted when the next round has passed it:
+//! The store scans its versions in order of key and version id, in repeated *rounds*, and writes them in *parts*. Each part continues where
+//! the previous one ended, and records the revision at which it was written. A part is deleted once the next round has covered its keys:
 //!
 //! ```text
 //!              first key                                  last key
@@ -10,19 +10,20 @@
 //!                            └ the oldest part: its revision is the base
 //! ```
 //!
-//! A version never changes, and never comes back once it is removed. So a version of the image that is not newer than the *base* existed
-//! while all these parts were taken, and one of them has it. A start takes those versions from the parts, leaves out the ones that are no
-//! longer among the image's keys, and merges them with the *tail*: the records above the base, read from the image.
+//! A version is immutable and never reappears once it is removed. So a stored version that is not newer than the *base* existed while all
+//! these parts were written, and one of them contains it. Startup reads those versions from the parts, drops the ones that are no longer
+//! among the state keys, and merges the rest with the *tail*: the records above the base, read from the stored state.
 //!
-//! The image alone is the state. Parts that do not account for exactly its records are refused and deleted, and the whole image is read.
+//! Only the stored state is authoritative. If the parts do not match its records exactly, they are rejected and deleted, and the store is
+//! loaded by a full scan.
 //!
-//! A store that is ordered per key has no stored index: its image's keys do not tell which records have changed.
+//! A store with per-key ordering has no stored index, because its state keys do not show which records have changed.
 
 mod part;
-mod places;
-mod read;
+mod reader;
 mod tail;
-mod write;
+mod version_set;
+mod writer;
 
-pub(crate) use read::read;
-pub(crate) use write::IndexWriter;
+pub(crate) use reader::load;
+pub(crate) use writer::IndexWriter;

@@ -1,15 +1,15 @@
-//! The tail: the versions that are newer than the stored index's base. They come in order of place and leave in order of key.
+//! The tail: the versions newer than the stored index's base. They are added in version id order and read in key order.
 //!
-//! Sorting them costs a fraction of what finding each one's leaf in a large index does.
+//! Sorting them is much cheaper than finding each one's leaf in a large index.
 
 use crate::index::Version;
-use crate::store::Found;
-use concur_core::wire::shared_bytes;
+use crate::store::KeyVersion;
+use concur_core::wire::common_prefix_len;
 use std::ops::Range;
 
-/// How many bytes of the keys one pass of the sort looks at.
+/// How many key bytes one pass of the sort compares.
 const DIGIT_BYTES: usize = 11;
-/// How many versions are fetched in one loop, so that the processor waits for their memory all at once.
+/// How many versions are fetched in one loop, so that their cache misses overlap.
 const BATCH_VERSIONS: usize = 256;
 
 #[derive(Debug, Default)]
@@ -19,13 +19,13 @@ pub(super) struct Tail {
     versions: Vec<(Range<usize>, Version)>,
 }
 
-/// A tail in order of key and place.
-pub(super) struct Sorted {
+/// A tail sorted by key and version id.
+pub(super) struct SortedTail {
     tail: Tail,
-    /// The low 32 bits of each are a position in `tail`.
+    /// The low 32 bits of each entry are an index into `tail`.
     order: std::vec::IntoIter<u128>,
     batch: Tail,
-    at: usize,
+    batch_position: usize,
 }
 
 impl Tail {
@@ -38,10 +38,10 @@ impl Tail {
         self.keys.extend_from_slice(key);
     }
 
-    /// Sorts numbers made of some bytes of a key, how many they are, and its position; then each group of ties by the next bytes.
-    pub(super) fn sorted(self) -> Sorted {
+    /// Sorts integers that pack some key bytes, their count and the entry's index. Each group of ties is then sorted by the next bytes.
+    pub(super) fn sorted(self) -> SortedTail {
         let mut order: Vec<u128> = (0..self.versions.len() as u128).collect();
-        let mut groups = vec![(&mut order[..], self.shared_bytes())];
+        let mut groups = vec![(&mut order[..], self.common_prefix_len())];
         while let Some((group, depth)) = groups.pop() {
             for entry in group.iter_mut() {
                 let rest = &self.get(*entry as u32 as usize).0[depth..];
@@ -52,40 +52,40 @@ impl Tail {
             }
             group.sort_unstable();
             let ties = group.chunk_by_mut(|a, b| a >> 32 == b >> 32);
-            let open = ties.filter(|ties| ties.len() > 1 && usize::from(ties[0].to_be_bytes()[DIGIT_BYTES]) == DIGIT_BYTES);
-            groups.extend(open.map(|ties| (ties, depth + DIGIT_BYTES)));
+            let unresolved = ties.filter(|ties| ties.len() > 1 && usize::from(ties[0].to_be_bytes()[DIGIT_BYTES]) == DIGIT_BYTES);
+            groups.extend(unresolved.map(|ties| (ties, depth + DIGIT_BYTES)));
         }
-        let mut sorted = Sorted { tail: self, order: order.into_iter(), batch: Self::default(), at: 0 };
-        sorted.fetch();
+        let mut sorted = SortedTail { tail: self, order: order.into_iter(), batch: Self::default(), batch_position: 0 };
+        sorted.fetch_batch();
         sorted
     }
 
-    /// The length of the prefix that all keys have.
-    fn shared_bytes(&self) -> usize {
-        let keys = (0..self.versions.len()).map(|at| self.get(at).0);
-        keys.reduce(|prefix, key| &prefix[..shared_bytes(prefix, key)]).map_or(0, <[u8]>::len)
+    /// The length of the prefix common to all keys.
+    fn common_prefix_len(&self) -> usize {
+        let keys = (0..self.versions.len()).map(|index| self.get(index).0);
+        keys.reduce(|prefix, key| &prefix[..common_prefix_len(prefix, key)]).map_or(0, <[u8]>::len)
     }
 
-    fn get(&self, at: usize) -> Found<'_> {
-        let (span, version) = &self.versions[at];
+    fn get(&self, index: usize) -> KeyVersion<'_> {
+        let (span, version) = &self.versions[index];
         (&self.keys[span.clone()], version)
     }
 }
 
-impl Sorted {
+impl SortedTail {
     #[inline]
-    pub(super) fn peek(&self) -> Option<Found<'_>> {
-        (self.at < self.batch.versions.len()).then(|| self.batch.get(self.at))
+    pub(super) fn peek(&self) -> Option<KeyVersion<'_>> {
+        (self.batch_position < self.batch.versions.len()).then(|| self.batch.get(self.batch_position))
     }
 
     pub(super) fn advance(&mut self) {
-        self.at += 1;
-        if self.at == self.batch.versions.len() {
-            self.fetch();
+        self.batch_position += 1;
+        if self.batch_position == self.batch.versions.len() {
+            self.fetch_batch();
         }
     }
 
-    fn fetch(&mut self) {
+    fn fetch_batch(&mut self) {
         let Tail { keys, versions } = &mut self.batch;
         keys.clear();
         versions.clear();
@@ -94,6 +94,6 @@ impl Sorted {
             keys.extend_from_slice(&self.tail.keys[span.clone()]);
             *span = keys.len() - span.len()..keys.len();
         }
-        self.at = 0;
+        self.batch_position = 0;
     }
 }

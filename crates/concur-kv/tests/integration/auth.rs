@@ -1,4 +1,4 @@
-//! Users and roles: what may be changed when, and who may do what once it matters.
+//! Tests of user and role management, and of permission checks.
 
 use bytes::Bytes;
 use concur_core::{Change, StateMachine, Wire};
@@ -14,7 +14,7 @@ fn name(text: &str) -> String {
     text.to_owned()
 }
 
-fn auth(kv: &mut Kv, command: AuthCommand) -> Result<(), KvError> {
+fn apply_auth(kv: &mut Kv, command: AuthCommand) -> Result<(), KvError> {
     match kv.execute(&Command::Auth(command).by_node(), 0) {
         Reply::Done { .. } => Ok(()),
         Reply::Refused(error) => Err(error),
@@ -30,50 +30,50 @@ fn grant_role(user: &str, role: &str) -> AuthCommand {
     AuthCommand::UserGrantRole { name: name(user), role: name(role) }
 }
 
-fn permit(role: &str, access: Access, key: &str, range_end: &str) -> AuthCommand {
+fn grant_permission(role: &str, access: Access, key: &str, range_end: &str) -> AuthCommand {
     let permission = Permission { access, key: bytes(key), range_end: bytes(range_end) };
     AuthCommand::RoleGrantPermission { name: name(role), permission: Some(permission) }
 }
 
-/// A store with root, and with alice, who may do on `a` to `b` what is said. Auth is on.
-fn guarded(access: Access) -> Kv {
-    guarded_in(Ordering::Total, access)
+/// A store with auth enabled and the users root, alice and bob. Alice has `access` to the range `a..b`.
+fn auth_store(access: Access) -> Kv {
+    auth_store_with(Ordering::Total, access)
 }
 
-fn guarded_in(ordering: Ordering, access: Access) -> Kv {
+fn auth_store_with(ordering: Ordering, access: Access) -> Kv {
     let mut kv = Kv::new(Config { ordering, ..Config::default() });
     for command in [
         user_add("root"),
         grant_role("root", "root"),
         AuthCommand::RoleAdd { name: name("of-a") },
-        permit("of-a", access, "a", "b"),
+        grant_permission("of-a", access, "a", "b"),
         user_add("alice"),
         grant_role("alice", "of-a"),
         user_add("bob"),
         AuthCommand::Enable,
     ] {
-        assert_eq!(auth(&mut kv, command.clone()), Ok(()), "{command:?}");
+        assert_eq!(apply_auth(&mut kv, command.clone()), Ok(()), "{command:?}");
     }
     kv
 }
 
-fn is(user: &str, kv: &Kv) -> Asker {
-    Asker::User { name: name(user), revision: kv.auth().revision() }
+fn account_of(user: &str, kv: &Kv) -> Account {
+    Account::User { name: name(user), revision: kv.auth().revision() }
 }
 
-/// The result of a command with an account.
-fn does(kv: &mut Kv, asker: &Asker, command: Command) -> Result<Reply, KvError> {
-    let asked = Command::from_bytes(&command.to_bytes_as(asker)).expect("a command");
-    match kv.execute(&asked, 1000) {
+/// Executes a command on behalf of an account.
+fn execute_as(kv: &mut Kv, account: &Account, command: Command) -> Result<Reply, KvError> {
+    let decoded = Command::from_bytes(&command.to_bytes_as(account)).expect("the command decodes");
+    match kv.execute(&decoded, 1000) {
         Reply::Refused(error) => Err(error),
         Reply::Read(Answer::Refused(error)) => Err(error),
         reply => Ok(reply),
     }
 }
 
-fn verdict(kv: &mut Kv, user: &str, command: Command) -> Result<(), KvError> {
-    let asker = is(user, kv);
-    does(kv, &asker, command).map(drop)
+fn try_as(kv: &mut Kv, user: &str, command: Command) -> Result<(), KvError> {
+    let account = account_of(user, kv);
+    execute_as(kv, &account, command).map(drop)
 }
 
 fn put(key: &str) -> Put {
@@ -93,17 +93,17 @@ fn read(query: RangeQuery) -> Command {
 }
 
 #[test]
-fn auth_changes_are_refused_as_in_etcd() {
+fn auth_changes_are_rejected_as_in_etcd() {
     let mut kv = Kv::new(Config::default());
     let revoke = |user: &str, role: &str| AuthCommand::UserRevokeRole { name: name(user), role: name(role) };
-    let take = |key: &str| AuthCommand::RoleRevokePermission { name: name("r"), key: bytes(key), range_end: Bytes::new() };
+    let revoke_permission = |key: &str| AuthCommand::RoleRevokePermission { name: name("r"), key: bytes(key), range_end: Bytes::new() };
     let role = |text: &str| AuthCommand::RoleAdd { name: name(text) };
-    let gone = |text: &str| AuthCommand::UserDelete { name: name(text) };
-    let role_gone = |text: &str| AuthCommand::RoleDelete { name: name(text) };
+    let delete_user = |text: &str| AuthCommand::UserDelete { name: name(text) };
+    let delete_role = |text: &str| AuthCommand::RoleDelete { name: name(text) };
     let password = |text: &str| AuthCommand::UserChangePassword { name: name(text), password: bytes("other") };
     let token = AuthCommand::Authenticate { user: name("root"), token: bytes("t"), revision: AuthRevision(1) };
-    let mut expect = |command: AuthCommand, verdict: Result<(), KvError>, revision: u64| {
-        assert_eq!(auth(&mut kv, command.clone()), verdict, "{command:?}");
+    let mut expect = |command: AuthCommand, result: Result<(), KvError>, revision: u64| {
+        assert_eq!(apply_auth(&mut kv, command.clone()), result, "{command:?}");
         assert_eq!(kv.auth().revision(), AuthRevision(revision), "{command:?}");
     };
     expect(AuthCommand::Enable, Err(RootUserNotExist), 1);
@@ -121,45 +121,45 @@ fn auth_changes_are_refused_as_in_etcd() {
     expect(role("r"), Ok(()), 4);
     expect(role("r"), Err(RoleExists), 4);
     expect(AuthCommand::RoleGrantPermission { name: name("r"), permission: None }, Err(PermissionNotGiven), 4);
-    expect(permit("r", Access::Read, "b", "a"), Err(InvalidAuthManagement), 4);
-    expect(permit("r", Access::Read, "", ""), Err(InvalidAuthManagement), 4);
-    expect(permit("none", Access::Read, "a", ""), Err(RoleNotFound), 4);
-    expect(permit("r", Access::Read, "a", ""), Ok(()), 5);
-    expect(permit("r", Access::ReadWrite, "a", ""), Ok(()), 6);
-    expect(take("b"), Err(PermissionNotGranted), 6);
-    expect(take("a"), Ok(()), 7);
+    expect(grant_permission("r", Access::Read, "b", "a"), Err(InvalidAuthManagement), 4);
+    expect(grant_permission("r", Access::Read, "", ""), Err(InvalidAuthManagement), 4);
+    expect(grant_permission("none", Access::Read, "a", ""), Err(RoleNotFound), 4);
+    expect(grant_permission("r", Access::Read, "a", ""), Ok(()), 5);
+    expect(grant_permission("r", Access::ReadWrite, "a", ""), Ok(()), 6);
+    expect(revoke_permission("b"), Err(PermissionNotGranted), 6);
+    expect(revoke_permission("a"), Ok(()), 7);
     expect(revoke("nobody", "r"), Err(UserNotFound), 7);
     expect(revoke("root", "r"), Err(RoleNotGranted), 7);
     expect(grant_role("root", "r"), Ok(()), 8);
     expect(AuthCommand::Enable, Ok(()), 8);
     expect(AuthCommand::Enable, Ok(()), 8);
-    expect(gone("root"), Err(InvalidAuthManagement), 8);
+    expect(delete_user("root"), Err(InvalidAuthManagement), 8);
     expect(revoke("root", "root"), Err(InvalidAuthManagement), 8);
-    expect(role_gone("root"), Err(InvalidAuthManagement), 8);
-    expect(gone("nobody"), Err(UserNotFound), 8);
-    expect(role_gone("none"), Err(RoleNotFound), 8);
+    expect(delete_role("root"), Err(InvalidAuthManagement), 8);
+    expect(delete_user("nobody"), Err(UserNotFound), 8);
+    expect(delete_role("none"), Err(RoleNotFound), 8);
     expect(password("nobody"), Err(UserNotFound), 8);
     expect(password("root"), Ok(()), 9);
-    expect(role_gone("r"), Ok(()), 10);
+    expect(delete_role("r"), Ok(()), 10);
     expect(AuthCommand::Disable, Ok(()), 11);
     expect(revoke("root", "root"), Ok(()), 12);
-    expect(gone("root"), Ok(()), 13);
+    expect(delete_user("root"), Ok(()), 13);
     assert_eq!(kv.auth().users().count() + kv.auth().roles().count(), 0);
 }
 
 #[test]
 fn deleted_role_is_removed_from_all_users() {
-    let mut kv = guarded(Access::ReadWrite);
-    assert_eq!(verdict(&mut kv, "alice", Command::Put(put("a1"))), Ok(()));
-    assert_eq!(verdict(&mut kv, "root", Command::Auth(AuthCommand::RoleDelete { name: name("of-a") })), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", Command::Put(put("a1"))), Err(PermissionDenied));
-    assert!(kv.auth().user("alice").expect("a user").roles.is_empty());
+    let mut kv = auth_store(Access::ReadWrite);
+    assert_eq!(try_as(&mut kv, "alice", Command::Put(put("a1"))), Ok(()));
+    assert_eq!(try_as(&mut kv, "root", Command::Auth(AuthCommand::RoleDelete { name: name("of-a") })), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", Command::Put(put("a1"))), Err(PermissionDenied));
+    assert!(kv.auth().user("alice").expect("the user exists").roles.is_empty());
 }
 
 #[test]
 fn key_access_needs_permission() {
-    let mut writer = guarded(Access::Write);
-    let mut reader = guarded(Access::Read);
+    let mut writer = auth_store(Access::Write);
+    let mut reader = auth_store(Access::Read);
     let prev = |key: &str| Command::Put(Put { prev_kv: true, ..put(key) });
     let delete_prev = |key: &str| Command::DeleteRange(DeleteRange { prev_kv: true, ..delete(key, "") });
     for (command, reads, writes) in [
@@ -187,28 +187,28 @@ fn key_access_needs_permission() {
         (Command::Read(Query::Role { name: name("root") }), Err(PermissionDenied), Err(PermissionDenied)),
         (Command::Read(Query::AuthStatus), Ok(()), Ok(())),
     ] {
-        assert_eq!(verdict(&mut reader, "alice", command.clone()), reads, "a reader: {command:?}");
-        assert_eq!(verdict(&mut writer, "alice", command.clone()), writes, "a writer: {command:?}");
-        let nobody = does(&mut writer, &Asker::Nobody, command.clone()).map(drop);
-        let open = matches!(command, Command::Read(Query::AuthStatus));
-        if open {
-            assert_eq!(nobody, Ok(()));
+        assert_eq!(try_as(&mut reader, "alice", command.clone()), reads, "a reader: {command:?}");
+        assert_eq!(try_as(&mut writer, "alice", command.clone()), writes, "a writer: {command:?}");
+        let anonymous = execute_as(&mut writer, &Account::Nobody, command.clone()).map(drop);
+        let is_public = matches!(command, Command::Read(Query::AuthStatus));
+        if is_public {
+            assert_eq!(anonymous, Ok(()));
         } else {
-            assert!(matches!(nobody, Err(UserEmpty | PermissionDenied)), "nobody: {command:?} {nobody:?}");
+            assert!(matches!(anonymous, Err(UserEmpty | PermissionDenied)), "anonymous: {command:?} {anonymous:?}");
         }
     }
 }
 
 #[test]
 fn transaction_needs_permission_for_all_nested_operations() {
-    let mut kv = guarded(Access::ReadWrite);
-    let inside = |op: Op, depth: usize| {
+    let mut kv = auth_store(Access::ReadWrite);
+    let nest = |op: Op, depth: usize| {
         (0..depth).fold(Txn { failure: vec![op], ..Txn::default() }, |txn, _| Txn { success: vec![Op::Txn(txn)], ..Txn::default() })
     };
     let compare =
         |key: &str, end: &str| Compare { key: bytes(key), range_end: bytes(end), relation: Relation::Equal, target: Target::Version(0) };
     for depth in [0, 1, 7] {
-        for (op, may) in [
+        for (op, allowed) in [
             (Op::Put(put("a")), true),
             (Op::Put(put("c")), false),
             (Op::Range(range("a", "b")), true),
@@ -217,150 +217,158 @@ fn transaction_needs_permission_for_all_nested_operations() {
             (Op::DeleteRange(delete("", "\0")), false),
             (Op::DeleteRange(delete("b", "")), false),
         ] {
-            let got = verdict(&mut kv, "alice", Command::Txn(inside(op.clone(), depth)));
-            let refused = if op == Op::DeleteRange(delete("", "\0")) { EmptyKey } else { PermissionDenied };
-            assert_eq!(got, if may { Ok(()) } else { Err(refused) }, "{op:?} at {depth}");
+            let actual = try_as(&mut kv, "alice", Command::Txn(nest(op.clone(), depth)));
+            let error = if op == Op::DeleteRange(delete("", "\0")) { EmptyKey } else { PermissionDenied };
+            assert_eq!(actual, if allowed { Ok(()) } else { Err(error) }, "{op:?} at {depth}");
         }
         let compared = |key: &str, end: &str| Txn { compare: vec![compare(key, end)], ..Txn::default() };
-        assert_eq!(verdict(&mut kv, "alice", Command::Txn(inside(Op::Txn(compared("a", "b")), depth))), Ok(()));
-        assert_eq!(verdict(&mut kv, "alice", Command::Txn(inside(Op::Txn(compared("a", "\0")), depth))), Err(PermissionDenied));
+        assert_eq!(try_as(&mut kv, "alice", Command::Txn(nest(Op::Txn(compared("a", "b")), depth))), Ok(()));
+        assert_eq!(try_as(&mut kv, "alice", Command::Txn(nest(Op::Txn(compared("a", "\0")), depth))), Err(PermissionDenied));
     }
-    let mut writer = guarded(Access::Write);
-    let shown = Op::Put(Put { prev_kv: true, ..put("a") });
-    assert_eq!(verdict(&mut writer, "alice", Command::Txn(inside(shown, 3))), Err(PermissionDenied), "it shows what was there");
+    let mut writer = auth_store(Access::Write);
+    let put_with_prev_kv = Op::Put(Put { prev_kv: true, ..put("a") });
+    assert_eq!(try_as(&mut writer, "alice", Command::Txn(nest(put_with_prev_kv, 3))), Err(PermissionDenied), "prev_kv needs read access");
 }
 
 #[test]
 fn lease_access_needs_write_permission_on_all_its_keys() {
-    let mut kv = guarded(Access::ReadWrite);
+    let mut kv = auth_store(Access::ReadWrite);
     let (own, foreign) = (LeaseId(1), LeaseId(2));
     for id in [own, foreign] {
-        assert_eq!(verdict(&mut kv, "alice", Command::LeaseGrant { id, ttl_s: 60 }), Ok(()));
+        assert_eq!(try_as(&mut kv, "alice", Command::LeaseGrant { id, ttl_s: 60 }), Ok(()));
     }
     let attach = |key: &str, lease: LeaseId| Put { lease, ..put(key) };
-    assert_eq!(verdict(&mut kv, "root", Command::Put(attach("z", foreign))), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", Command::Put(attach("a", own))), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", Command::Put(attach("a", foreign))), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "root", Command::Put(attach("z", foreign))), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", Command::Put(attach("a", own))), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", Command::Put(attach("a", foreign))), Err(PermissionDenied));
     let txn = Txn { success: vec![Op::Put(attach("a", foreign))], ..Txn::default() };
-    assert_eq!(verdict(&mut kv, "alice", Command::Txn(txn.clone())), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "alice", Command::Txn(txn.clone())), Err(PermissionDenied));
     let nested = Txn { failure: vec![Op::Txn(txn)], ..Txn::default() };
-    assert_eq!(verdict(&mut kv, "alice", Command::Txn(nested)), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "alice", Command::Txn(nested)), Err(PermissionDenied));
     let keys = |id, keys| Command::Read(Query::LeaseTimeToLive { id, keys, now_ms: 0 });
-    assert_eq!(verdict(&mut kv, "alice", keys(own, true)), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", keys(foreign, false)), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", keys(foreign, true)), Err(PermissionDenied));
-    assert_eq!(verdict(&mut kv, "alice", Command::LeaseRenew { ids: vec![own] }), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", Command::LeaseRenew { ids: vec![own, foreign] }), Err(PermissionDenied));
-    assert_eq!(verdict(&mut kv, "alice", Command::LeaseRevoke { id: foreign }), Err(PermissionDenied));
-    assert_eq!(verdict(&mut kv, "alice", Command::Read(Query::Leases)), Err(PermissionDenied));
-    assert_eq!(verdict(&mut kv, "root", Command::Read(Query::Leases)), Ok(()));
-    assert_eq!(verdict(&mut kv, "root", Command::LeaseRevoke { id: foreign }), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", Command::Read(Query::Leases)), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", Command::LeaseRevoke { id: own }), Ok(()));
-    assert_eq!(verdict(&mut kv, "alice", Command::LeaseRevoke { id: own }), Err(LeaseNotFound));
+    assert_eq!(try_as(&mut kv, "alice", keys(own, true)), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", keys(foreign, false)), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", keys(foreign, true)), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRenew { ids: vec![own] }), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRenew { ids: vec![own, foreign] }), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRevoke { id: foreign }), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "alice", Command::Read(Query::Leases)), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "root", Command::Read(Query::Leases)), Ok(()));
+    assert_eq!(try_as(&mut kv, "root", Command::LeaseRevoke { id: foreign }), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", Command::Read(Query::Leases)), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRevoke { id: own }), Ok(()));
+    assert_eq!(try_as(&mut kv, "alice", Command::LeaseRevoke { id: own }), Err(LeaseNotFound));
     for command in [Command::LeaseGrant { id: own, ttl_s: 1 }, Command::LeaseRenew { ids: vec![own] }, Command::LeaseRevoke { id: own }] {
-        assert_eq!(does(&mut kv, &Asker::Nobody, command).map(drop), Err(UserEmpty));
+        assert_eq!(execute_as(&mut kv, &Account::Nobody, command).map(drop), Err(UserEmpty));
     }
 }
 
 #[test]
 fn permissions_are_checked_when_a_command_is_applied() {
-    let mut kv = guarded(Access::ReadWrite);
-    let before = is("alice", &kv);
+    let mut kv = auth_store(Access::ReadWrite);
+    let before = account_of("alice", &kv);
     let put_a = Command::Put(put("a"));
-    assert_eq!(does(&mut kv, &before, put_a.clone()).map(drop), Ok(()));
-    auth(&mut kv, user_add("carol")).expect("a change");
-    assert_eq!(does(&mut kv, &before, put_a.clone()).map(drop), Err(AuthOldRevision), "whoever asks must look again");
-    assert_eq!(verdict(&mut kv, "alice", put_a.clone()), Ok(()));
-    auth(&mut kv, permit("of-a", Access::Read, "a", "b")).expect("a change");
-    assert_eq!(verdict(&mut kv, "alice", put_a.clone()), Err(PermissionDenied));
-    assert_eq!(verdict(&mut kv, "nobody", put_a.clone()), Err(PermissionDenied));
-    assert_eq!(does(&mut kv, &Asker::User { name: name("alice"), revision: AuthRevision(0) }, put_a.clone()).map(drop), Err(UserEmpty));
-    assert_eq!(verdict(&mut kv, "nobody", Command::Auth(AuthCommand::Disable)), Err(UserNotFound));
-    auth(&mut kv, AuthCommand::Disable).expect("a change");
-    assert_eq!(does(&mut kv, &Asker::Nobody, put_a).map(drop), Ok(()));
+    assert_eq!(execute_as(&mut kv, &before, put_a.clone()).map(drop), Ok(()));
+    apply_auth(&mut kv, user_add("carol")).expect("applies");
+    assert_eq!(execute_as(&mut kv, &before, put_a.clone()).map(drop), Err(AuthOldRevision), "the account must be resolved again");
+    assert_eq!(try_as(&mut kv, "alice", put_a.clone()), Ok(()));
+    apply_auth(&mut kv, grant_permission("of-a", Access::Read, "a", "b")).expect("applies");
+    assert_eq!(try_as(&mut kv, "alice", put_a.clone()), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "nobody", put_a.clone()), Err(PermissionDenied));
+    assert_eq!(
+        execute_as(&mut kv, &Account::User { name: name("alice"), revision: AuthRevision(0) }, put_a.clone()).map(drop),
+        Err(UserEmpty)
+    );
+    assert_eq!(try_as(&mut kv, "nobody", Command::Auth(AuthCommand::Disable)), Err(UserNotFound));
+    apply_auth(&mut kv, AuthCommand::Disable).expect("applies");
+    assert_eq!(execute_as(&mut kv, &Account::Nobody, put_a).map(drop), Ok(()));
 }
 
 #[test]
-fn token_is_void_once_user_password_or_auth_changes() {
-    let mut kv = guarded(Access::Read);
+fn token_is_invalidated_by_user_password_or_auth_changes() {
+    let mut kv = auth_store(Access::Read);
     let at = kv.auth().revision();
     let assign = |user: &str, revision| AuthCommand::Authenticate { user: name(user), token: bytes("t"), revision };
-    assert_eq!(auth(&mut kv, assign("alice", at)), Ok(()));
-    assert_eq!(kv.auth().revision(), at, "a token changes nothing that is kept");
-    assert_eq!(auth(&mut kv, assign("alice", AuthRevision(at.0 - 1))), Err(AuthOldRevision));
-    assert_eq!(auth(&mut kv, assign("nobody", at)), Err(AuthFailed));
+    assert_eq!(apply_auth(&mut kv, assign("alice", at)), Ok(()));
+    assert_eq!(kv.auth().revision(), at, "a token does not change the stored state");
+    assert_eq!(apply_auth(&mut kv, assign("alice", AuthRevision(at.0 - 1))), Err(AuthOldRevision));
+    assert_eq!(apply_auth(&mut kv, assign("nobody", at)), Err(AuthFailed));
     let forged = Command::Auth(assign("root", at));
-    assert_eq!(verdict(&mut kv, "root", forged.clone()), Err(PermissionDenied), "only a node assigns tokens");
-    assert_eq!(does(&mut kv, &Asker::Nobody, forged).map(drop), Err(PermissionDenied));
+    assert_eq!(try_as(&mut kv, "root", forged.clone()), Err(PermissionDenied), "only a node assigns tokens");
+    assert_eq!(execute_as(&mut kv, &Account::Nobody, forged).map(drop), Err(PermissionDenied));
     let (tokens, seen) = kv.auth().assigned(0);
     assert_eq!(tokens.map(|token| token.user.as_str()).collect::<Vec<_>>(), ["alice"]);
     assert_eq!(kv.auth().assigned(seen).0.count(), 0);
-    assert!(kv.auth().holds("alice", at) && kv.auth().holds("root", at));
-    auth(&mut kv, AuthCommand::UserChangePassword { name: name("root"), password: bytes("new") }).expect("a change");
-    assert!(kv.auth().holds("alice", at) && !kv.auth().holds("root", at));
-    auth(&mut kv, AuthCommand::UserDelete { name: name("alice") }).expect("a change");
-    auth(&mut kv, user_add("alice")).expect("a change");
-    assert!(!kv.auth().holds("alice", at), "another of the same name");
+    assert!(kv.auth().is_token_valid("alice", at) && kv.auth().is_token_valid("root", at));
+    apply_auth(&mut kv, AuthCommand::UserChangePassword { name: name("root"), password: bytes("new") }).expect("applies");
+    assert!(kv.auth().is_token_valid("alice", at) && !kv.auth().is_token_valid("root", at));
+    apply_auth(&mut kv, AuthCommand::UserDelete { name: name("alice") }).expect("applies");
+    apply_auth(&mut kv, user_add("alice")).expect("applies");
+    assert!(!kv.auth().is_token_valid("alice", at), "a new user with the same name");
     let later = kv.auth().revision();
-    assert!(kv.auth().holds("alice", later));
-    auth(&mut kv, AuthCommand::Disable).expect("a change");
-    assert!(!kv.auth().holds("alice", later));
-    auth(&mut kv, AuthCommand::Enable).expect("a change");
-    assert!(!kv.auth().holds("alice", later));
-    let cards = AuthCommand::UserAdd { name: name("card"), password: bytes("x"), no_password: true };
-    auth(&mut kv, cards).expect("a change");
+    assert!(kv.auth().is_token_valid("alice", later));
+    apply_auth(&mut kv, AuthCommand::Disable).expect("applies");
+    assert!(!kv.auth().is_token_valid("alice", later));
+    apply_auth(&mut kv, AuthCommand::Enable).expect("applies");
+    assert!(!kv.auth().is_token_valid("alice", later));
+    let add_certificate_user = AuthCommand::UserAdd { name: name("card"), password: bytes("x"), no_password: true };
+    apply_auth(&mut kv, add_certificate_user).expect("applies");
     assert_eq!(kv.auth().password_of("card").map(drop), Err(NoPasswordUser));
 }
 
 #[test]
-fn users_and_roles_come_back_from_the_image_and_count_in_the_digest() {
+fn users_and_roles_are_stored_and_affect_the_digest() {
     let mut kv = Kv::new(Config::default());
     let empty = kv.digest();
-    let mut kept: BTreeMap<Bytes, Bytes> = BTreeMap::new();
-    let mut note = |kv: &mut Kv| {
+    let mut stored: BTreeMap<Bytes, Bytes> = BTreeMap::new();
+    let mut apply_changes = |kv: &mut Kv| {
         for Change { key, value } in kv.changes() {
             match value {
-                Some(value) => kept.insert(key, value),
-                None => kept.remove(&key),
+                Some(value) => stored.insert(key, value),
+                None => stored.remove(&key),
             };
         }
-        assert_eq!(kept.clone().into_iter().collect::<Vec<_>>(), kv.image().collect::<Vec<_>>());
+        assert_eq!(stored.clone().into_iter().collect::<Vec<_>>(), kv.state_entries().collect::<Vec<_>>());
     };
-    note(&mut kv);
-    assert!(kv.image().all(|(key, _)| key[0] != b'a'), "a store without users has the image that it always had");
-    let mut other = guarded(Access::Read);
-    note(&mut other);
-    auth(&mut other, AuthCommand::UserDelete { name: name("bob") }).expect("a change");
-    auth(&mut other, AuthCommand::RoleAdd { name: name("more") }).expect("a change");
-    auth(&mut other, AuthCommand::RoleDelete { name: name("more") }).expect("a change");
-    note(&mut other);
+    apply_changes(&mut kv);
+    assert!(kv.state_entries().all(|(key, _)| key[0] != b'a'), "a store without users has no auth entries");
+    let mut other = auth_store(Access::Read);
+    apply_changes(&mut other);
+    apply_auth(&mut other, AuthCommand::UserDelete { name: name("bob") }).expect("applies");
+    apply_auth(&mut other, AuthCommand::RoleAdd { name: name("more") }).expect("applies");
+    apply_auth(&mut other, AuthCommand::RoleDelete { name: name("more") }).expect("applies");
+    apply_changes(&mut other);
     assert_ne!(other.digest(), empty);
     let changes = other.auth().changes();
-    let mut again = Kv::from_image(Config::default(), &mut other.image()).expect("an image");
-    assert_eq!(again.digest(), other.digest());
-    assert_eq!(again.auth().revision(), other.auth().revision());
-    assert_eq!(verdict(&mut again, "alice", read(range("a", "b"))), Ok(()));
-    assert_eq!(verdict(&mut again, "alice", Command::Put(put("a"))), Err(PermissionDenied));
-    let image: Vec<_> = again.image().collect();
-    StateMachine::load(&mut other, &mut image.into_iter()).expect("an image");
-    assert_ne!(other.auth().changes(), changes, "whoever keeps tokens must look again");
-    let bad = |key: &'static [u8], value: &'static [u8]| {
-        Kv::from_image(Config::default(), &mut [(Bytes::from_static(key), Bytes::from_static(value))].into_iter())
+    let mut reloaded = Kv::from_state_entries(Config::default(), &mut other.state_entries()).expect("loads");
+    assert_eq!(reloaded.digest(), other.digest());
+    assert_eq!(reloaded.auth().revision(), other.auth().revision());
+    assert_eq!(try_as(&mut reloaded, "alice", read(range("a", "b"))), Ok(()));
+    assert_eq!(try_as(&mut reloaded, "alice", Command::Put(put("a"))), Err(PermissionDenied));
+    let entries: Vec<_> = reloaded.state_entries().collect();
+    StateMachine::load(&mut other, &mut entries.into_iter()).expect("loads");
+    assert_ne!(other.auth().changes(), changes, "token caches must be invalidated");
+    let load_entry = |key: &'static [u8], value: &'static [u8]| {
+        Kv::from_state_entries(Config::default(), &mut [(Bytes::from_static(key), Bytes::from_static(value))].into_iter())
     };
-    assert!(bad(b"a", b"").is_err() && bad(b"ax", b"").is_err() && bad(b"au\xff", b"").is_err() && bad(b"am", b"").is_err());
+    assert!(
+        load_entry(b"a", b"").is_err()
+            && load_entry(b"ax", b"").is_err()
+            && load_entry(b"au\xff", b"").is_err()
+            && load_entry(b"am", b"").is_err()
+    );
 }
 
 #[test]
 fn per_key_footprint_covers_keys_that_permissions_depend_on() {
-    let kv = guarded_in(Ordering::PerKey, Access::ReadWrite);
-    let alice = is("alice", &kv);
-    let of = |command: Command| StateMachine::footprint(&kv, &command.to_bytes_as(&alice));
-    let (a, b) = (of(Command::Put(put("a1"))), of(Command::Put(put("a2"))));
+    let kv = auth_store_with(Ordering::PerKey, Access::ReadWrite);
+    let alice = account_of("alice", &kv);
+    let footprint_of = |command: Command| StateMachine::footprint(&kv, &command.to_bytes_as(&alice));
+    let (a, b) = (footprint_of(Command::Put(put("a1"))), footprint_of(Command::Put(put("a2"))));
     assert!(!a.interferes(&b), "puts of different keys still commute");
-    let attached = of(Command::Put(Put { lease: LeaseId(1), ..put("a2") }));
-    assert!(a.interferes(&attached), "whether it may depends on the keys of the lease");
+    let attached = footprint_of(Command::Put(Put { lease: LeaseId(1), ..put("a2") }));
+    assert!(a.interferes(&attached), "the permission depends on the keys of the lease");
     let inner = Txn { success: vec![Op::Put(Put { lease: LeaseId(1), ..put("a2") })], ..Txn::default() };
-    assert!(a.interferes(&of(Command::Txn(Txn { failure: vec![Op::Txn(inner)], ..Txn::default() }))));
-    assert!(a.interferes(&of(Command::Auth(AuthCommand::Enable))), "a change of users comes before or after everything");
+    assert!(a.interferes(&footprint_of(Command::Txn(Txn { failure: vec![Op::Txn(inner)], ..Txn::default() }))));
+    assert!(a.interferes(&footprint_of(Command::Auth(AuthCommand::Enable))), "an auth command conflicts with everything");
 }

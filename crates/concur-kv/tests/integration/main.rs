@@ -1,12 +1,12 @@
 //! Integration tests of the key-value state machine.
 
 mod auth;
-mod image;
-mod large_answers;
+mod etcd_semantics;
+mod large_responses;
 mod model;
 mod per_key;
 mod retention;
-mod stored;
 mod stored_index;
+mod stored_state;
 mod support;
-mod traps;
+mod value_cache;

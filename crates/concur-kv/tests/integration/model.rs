@@ -1,4 +1,4 @@
-//! Random commands against a model that is too simple to be wrong: a whole map of keys for every revision.
+//! Model-based tests: random commands run against a trivial reference model that keeps a full map of keys for every revision.
 
 use crate::support::*;
 use bytes::Bytes;
@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
-/// The state at each revision, the first two standing for 0 and 1.
+/// The reference model. `states` is indexed by revision, so its first two entries are revisions 0 and 1.
 struct Model {
     states: Vec<Keys>,
-    /// What each revision changed: the key, and whether it was deleted.
+    /// The changes of each revision: the key, and whether it was deleted.
     changes: Vec<Vec<(Bytes, bool)>>,
     compacted: i64,
     leases: BTreeMap<LeaseId, ModelLease>,
     paused_ms: u64,
-    /// What the open transaction wrote.
-    open: Vec<(Bytes, bool)>,
-    now: Keys,
+    /// The changes of the open transaction.
+    open_changes: Vec<(Bytes, bool)>,
+    keys: Keys,
 }
 
 #[derive(Clone)]
@@ -28,7 +28,7 @@ struct ModelLease {
     renewals: u64,
 }
 
-fn is_in(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {
+fn is_in_range(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {
     match &end[..] {
         b"" => key == start,
         b"\0" => key >= start,
@@ -44,8 +44,8 @@ impl Model {
             compacted: -1,
             leases: BTreeMap::new(),
             paused_ms: 0,
-            open: vec![],
-            now: Keys::new(),
+            open_changes: vec![],
+            keys: Keys::new(),
         }
     }
 
@@ -53,14 +53,14 @@ impl Model {
         self.states.len() as i64 - 1
     }
 
-    fn seen(&self) -> Revision {
-        Revision(self.current() + i64::from(!self.open.is_empty()))
+    fn visible_revision(&self) -> Revision {
+        Revision(self.current() + i64::from(!self.open_changes.is_empty()))
     }
 
     fn commit(&mut self) {
-        if !self.open.is_empty() {
-            self.states.push(self.now.clone());
-            self.changes.push(std::mem::take(&mut self.open));
+        if !self.open_changes.is_empty() {
+            self.states.push(self.keys.clone());
+            self.changes.push(std::mem::take(&mut self.open_changes));
         }
     }
 
@@ -78,7 +78,7 @@ impl Model {
             Command::LeaseGrant { id, ttl_s } => {
                 let ttl_s = (*ttl_s).max(1);
                 self.leases.insert(*id, ModelLease { ttl_s, deadline_ms: clock_ms + ttl_s as u64 * 1000, renewals: 0 });
-                Ok(Reply::LeaseGranted { revision: self.seen(), id: *id, ttl_s })
+                Ok(Reply::LeaseGranted { revision: self.visible_revision(), id: *id, ttl_s })
             }
             Command::LeaseRevoke { id } => self.revoke(*id).map(|revision| Reply::Done { revision }),
             Command::LeaseRenew { ids } => {
@@ -91,7 +91,7 @@ impl Model {
                         lease.ttl_s
                     }));
                 }
-                Ok(Reply::LeasesRenewed { revision: self.seen(), ttls_s })
+                Ok(Reply::LeasesRenewed { revision: self.visible_revision(), ttls_s })
             }
             Command::LeaseExpire { leases } => {
                 let mut ids = vec![];
@@ -102,15 +102,15 @@ impl Model {
                         ids.push(due.id);
                     }
                 }
-                Ok(Reply::LeasesExpired { revision: self.seen(), ids })
+                Ok(Reply::LeasesExpired { revision: self.visible_revision(), ids })
             }
             Command::LeaseGrace { by_ms } => {
                 self.paused_ms += by_ms;
-                Ok(Reply::Done { revision: self.seen() })
+                Ok(Reply::Done { revision: self.visible_revision() })
             }
             Command::Forget => Err(KvError::OrderedTotally),
             Command::Read(Query::Range(range)) => {
-                let answer = match self.readable(range.revision.0) {
+                let answer = match self.check_readable(range.revision.0) {
                     Ok(()) => Answer::Range(self.range(range)),
                     Err(error) => Answer::Refused(error),
                 };
@@ -126,7 +126,7 @@ impl Model {
         if put.lease != LeaseId::NONE && !self.leases.contains_key(&put.lease) {
             return Err(KvError::LeaseNotFound);
         }
-        if (put.ignore_value || put.ignore_lease) && !self.now.contains_key(&put.key) { Err(KvError::KeyNotFound) } else { Ok(()) }
+        if (put.ignore_value || put.ignore_lease) && !self.keys.contains_key(&put.key) { Err(KvError::KeyNotFound) } else { Ok(()) }
     }
 
     fn checked_put(&mut self, put: &Put) -> Result<PutReply, KvError> {
@@ -135,40 +135,41 @@ impl Model {
     }
 
     fn put(&mut self, put: &Put) -> PutReply {
-        let before = self.now.get(&put.key).cloned();
+        let before = self.keys.get(&put.key).cloned();
         let revision = Revision(self.current() + 1);
-        let kept = before.clone().unwrap_or_default();
+        let previous = before.clone().unwrap_or_default();
         let kv = KeyValue {
             key: put.key.clone(),
-            value: if put.ignore_value { kept.value.clone() } else { put.value.clone() },
-            create_revision: if before.is_some() { kept.create_revision } else { revision },
+            value: if put.ignore_value { previous.value.clone() } else { put.value.clone() },
+            create_revision: if before.is_some() { previous.create_revision } else { revision },
             mod_revision: revision,
-            version: kept.version + 1,
-            lease: if put.ignore_lease { kept.lease } else { put.lease },
+            version: previous.version + 1,
+            lease: if put.ignore_lease { previous.lease } else { put.lease },
         };
-        self.now.insert(put.key.clone(), kv);
-        self.open.push((put.key.clone(), false));
+        self.keys.insert(put.key.clone(), kv);
+        self.open_changes.push((put.key.clone(), false));
         PutReply { revision, prev_kv: before.filter(|_| put.prev_kv) }
     }
 
     fn delete(&mut self, delete: &DeleteRange) -> DeleteReply {
-        let gone: Vec<KeyValue> = self.now.values().filter(|kv| is_in(&kv.key, &delete.key, &delete.range_end)).cloned().collect();
-        for kv in &gone {
-            self.now.remove(&kv.key);
-            self.open.push((kv.key.clone(), true));
+        let removed: Vec<KeyValue> =
+            self.keys.values().filter(|kv| is_in_range(&kv.key, &delete.key, &delete.range_end)).cloned().collect();
+        for kv in &removed {
+            self.keys.remove(&kv.key);
+            self.open_changes.push((kv.key.clone(), true));
         }
-        let deleted = gone.len() as u64;
-        DeleteReply { revision: self.seen(), deleted, prev_kvs: if delete.prev_kv { gone } else { vec![] } }
+        let deleted = removed.len() as u64;
+        DeleteReply { revision: self.visible_revision(), deleted, prev_kvs: if delete.prev_kv { removed } else { vec![] } }
     }
 
     fn revoke(&mut self, id: LeaseId) -> Result<Revision, KvError> {
         self.leases.remove(&id).ok_or(KvError::LeaseNotFound)?;
-        let keys: Vec<Bytes> = self.now.values().filter(|kv| kv.lease == id).map(|kv| kv.key.clone()).collect();
+        let keys: Vec<Bytes> = self.keys.values().filter(|kv| kv.lease == id).map(|kv| kv.key.clone()).collect();
         for key in keys {
             self.delete(&DeleteRange { key, ..DeleteRange::default() });
         }
         self.commit();
-        Ok(self.seen())
+        Ok(self.visible_revision())
     }
 
     fn compact(&mut self, revision: i64) -> Result<Reply, KvError> {
@@ -179,10 +180,10 @@ impl Model {
             return Err(KvError::FutureRevision);
         }
         self.compacted = revision;
-        Ok(Reply::Done { revision: self.seen() })
+        Ok(Reply::Done { revision: self.visible_revision() })
     }
 
-    fn readable(&self, revision: i64) -> Result<(), KvError> {
+    fn check_readable(&self, revision: i64) -> Result<(), KvError> {
         match revision {
             r if r > self.current() => Err(KvError::FutureRevision),
             r if r > 0 && r < self.compacted => Err(KvError::Compacted),
@@ -191,10 +192,10 @@ impl Model {
     }
 
     fn range(&self, query: &RangeQuery) -> RangeAnswer {
-        let keys = if query.revision.0 > 0 { &self.states[query.revision.0 as usize] } else { &self.now };
-        let mut kvs: Vec<KeyValue> = keys.values().filter(|kv| is_in(&kv.key, &query.key, &query.range_end)).cloned().collect();
+        let keys = if query.revision.0 > 0 { &self.states[query.revision.0 as usize] } else { &self.keys };
+        let mut kvs: Vec<KeyValue> = keys.values().filter(|kv| is_in_range(&kv.key, &query.key, &query.range_end)).cloned().collect();
         let count = kvs.len() as u64;
-        let revision = self.seen();
+        let revision = self.visible_revision();
         if query.count_only {
             return RangeAnswer { revision, count, ..RangeAnswer::default() };
         }
@@ -208,8 +209,8 @@ impl Model {
         match query.sort_target {
             SortTarget::Key => {}
             SortTarget::Version => kvs.sort_by_key(|kv| if query.sort_order == SortOrder::Descend { -kv.version } else { kv.version }),
-            SortTarget::Create => kvs.sort_by_key(|kv| signed(query, kv.create_revision)),
-            SortTarget::Mod => kvs.sort_by_key(|kv| signed(query, kv.mod_revision)),
+            SortTarget::Create => kvs.sort_by_key(|kv| sort_key(query, kv.create_revision)),
+            SortTarget::Mod => kvs.sort_by_key(|kv| sort_key(query, kv.mod_revision)),
             SortTarget::Value if query.sort_order == SortOrder::Descend => kvs.sort_by(|a, b| b.value.cmp(&a.value)),
             SortTarget::Value => kvs.sort_by(|a, b| a.value.cmp(&b.value)),
         }
@@ -229,8 +230,8 @@ impl Model {
         RangeAnswer { revision, kvs, more, count }
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
-        let holds = |kv: &KeyValue| {
+    fn evaluate_compare(&self, compare: &Compare) -> bool {
+        let evaluate = |kv: &KeyValue| {
             let ordering = match &compare.target {
                 Target::Version(version) => kv.version.cmp(version),
                 Target::Create(revision) => kv.create_revision.cmp(revision),
@@ -245,42 +246,42 @@ impl Model {
                 Relation::Greater => ordering.is_gt(),
             }
         };
-        let found: Vec<_> = self.now.values().filter(|kv| is_in(&kv.key, &compare.key, &compare.range_end)).collect();
+        let found: Vec<_> = self.keys.values().filter(|kv| is_in_range(&kv.key, &compare.key, &compare.range_end)).collect();
         match (&found[..], &compare.target) {
             ([], Target::Value(_)) => false,
-            ([], _) => holds(&KeyValue::default()),
-            (found, _) => found.iter().all(|kv| holds(kv)),
+            ([], _) => evaluate(&KeyValue::default()),
+            (found, _) => found.iter().all(|kv| evaluate(kv)),
         }
     }
 
-    /// The transaction with every branch not taken left out, so that the rest is a plain list.
+    /// Resolves the branches first, then executes the remaining plain list of operations.
     fn txn(&mut self, txn: &Txn) -> Result<TxnReply, KvError> {
-        let taken = self.take(txn)?;
-        let reply = self.execute(&taken);
-        Ok(TxnReply { revision: self.seen(), ..reply })
+        let resolved = self.resolve_branches(txn)?;
+        let reply = self.execute(&resolved);
+        Ok(TxnReply { revision: self.visible_revision(), ..reply })
     }
 
-    fn take(&self, txn: &Txn) -> Result<(bool, Vec<Taken>), KvError> {
-        let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
+    fn resolve_branches(&self, txn: &Txn) -> Result<(bool, Vec<ResolvedOp>), KvError> {
+        let succeeded = txn.compare.iter().all(|compare| self.evaluate_compare(compare));
         let ops = if succeeded { &txn.success } else { &txn.failure };
-        let take = |op: &Op| match op {
+        let resolve = |op: &Op| match op {
             Op::Range(range) if range.revision.0 < 0 && range.revision.0 < self.compacted => Err(KvError::Compacted),
-            Op::Range(range) => self.readable(range.revision.0).map(|()| Taken::Range(range.clone())),
-            Op::Put(put) => self.check_put(put).map(|()| Taken::Put(put.clone())),
-            Op::DeleteRange(delete) => Ok(Taken::Delete(delete.clone())),
-            Op::Txn(inner) => self.take(inner).map(|(succeeded, ops)| Taken::Txn(succeeded, ops)),
+            Op::Range(range) => self.check_readable(range.revision.0).map(|()| ResolvedOp::Range(range.clone())),
+            Op::Put(put) => self.check_put(put).map(|()| ResolvedOp::Put(put.clone())),
+            Op::DeleteRange(delete) => Ok(ResolvedOp::Delete(delete.clone())),
+            Op::Txn(inner) => self.resolve_branches(inner).map(|(succeeded, ops)| ResolvedOp::Txn(succeeded, ops)),
         };
-        Ok((succeeded, ops.iter().map(take).collect::<Result<_, _>>()?))
+        Ok((succeeded, ops.iter().map(resolve).collect::<Result<_, _>>()?))
     }
 
-    fn execute(&mut self, (succeeded, ops): &(bool, Vec<Taken>)) -> TxnReply {
+    fn execute(&mut self, (succeeded, ops): &(bool, Vec<ResolvedOp>)) -> TxnReply {
         let mut replies = vec![];
         for op in ops {
             replies.push(match op {
-                Taken::Range(range) => OpReply::Range(self.range(range)),
-                Taken::Put(put) => OpReply::Put(self.put(put)),
-                Taken::Delete(delete) => OpReply::DeleteRange(self.delete(delete)),
-                Taken::Txn(succeeded, ops) => OpReply::Txn(self.execute(&(*succeeded, ops.clone()))),
+                ResolvedOp::Range(range) => OpReply::Range(self.range(range)),
+                ResolvedOp::Put(put) => OpReply::Put(self.put(put)),
+                ResolvedOp::Delete(delete) => OpReply::DeleteRange(self.delete(delete)),
+                ResolvedOp::Txn(succeeded, ops) => OpReply::Txn(self.execute(&(*succeeded, ops.clone()))),
             });
         }
         TxnReply { revision: Revision(0), succeeded: *succeeded, replies }
@@ -288,18 +289,18 @@ impl Model {
 }
 
 #[derive(Clone)]
-enum Taken {
+enum ResolvedOp {
     Range(RangeQuery),
     Put(Put),
     Delete(DeleteRange),
-    Txn(bool, Vec<Taken>),
+    Txn(bool, Vec<ResolvedOp>),
 }
 
-fn signed(query: &RangeQuery, revision: Revision) -> i64 {
+fn sort_key(query: &RangeQuery, revision: Revision) -> i64 {
     if query.sort_order == SortOrder::Descend { -revision.0 } else { revision.0 }
 }
 
-/// Every state that can be read, every change that can be watched, and the versions before them.
+/// Compares every readable state, every watchable change and the previous versions with the model.
 fn check_history(kv: &Kv, model: &Model, seed: u64) {
     let first = model.compacted.max(1);
     for revision in first..=model.current() {
@@ -309,27 +310,27 @@ fn check_history(kv: &Kv, model: &Model, seed: u64) {
     let mut revision = first.max(2);
     for changes in kv.history(Revision(first), kv.revision()).unwrap() {
         assert_eq!(changes.revision.0, revision, "seed {seed}: revisions are dense");
-        let shown: Vec<_> = changes.records.iter().map(|r| (Bytes::copy_from_slice(r.key()), r.is_delete())).collect();
-        assert_eq!(shown, model.changes[revision as usize], "seed {seed}, changes of {revision}");
+        let actual: Vec<_> = changes.records.iter().map(|r| (Bytes::copy_from_slice(r.key()), r.is_delete())).collect();
+        assert_eq!(actual, model.changes[revision as usize], "seed {seed}, changes of {revision}");
         for record in changes.records.iter().filter(|record| !record.is_create()) {
             let before = model.states[revision as usize - 1].get(record.key()).filter(|_| revision > model.compacted);
             assert_eq!(kv.previous(record).as_ref(), before, "seed {seed}, before {revision}");
         }
         revision += 1;
     }
-    assert_eq!(revision, model.current().max(first.max(2) - 1) + 1, "seed {seed}: history reaches the present");
+    assert_eq!(revision, model.current().max(first.max(2) - 1) + 1, "seed {seed}: history reaches the current revision");
 }
 
 #[test]
 fn random_commands_match_the_model() {
     for seed in 0..150 {
-        let mut random = Generator::new(seed);
+        let mut generator = CommandGenerator::new(seed);
         let mut kv = Kv::new(Config::default());
         let mut model = Model::new();
         let mut now_ms = 0;
         for step in 0..250 {
-            now_ms += random.rng.below(2000);
-            let command = random.command(&kv, now_ms);
+            now_ms += generator.rng.below(2000);
+            let command = generator.command(&kv, now_ms);
             if matches!(command, Command::SetQuota { .. }) {
                 continue;
             }
@@ -340,10 +341,10 @@ fn random_commands_match_the_model() {
             if let Some(expected) = model.run(&command, now_ms) {
                 assert_eq!(reply, expected, "seed {seed}, step {step}: {command:?}");
             }
-            assert_eq!(kv.revision(), model.seen(), "seed {seed}, step {step}");
-            assert_eq!(kv.status().keys, model.now.len() as u64, "seed {seed}, step {step}");
+            assert_eq!(kv.revision(), model.visible_revision(), "seed {seed}, step {step}");
+            assert_eq!(kv.status().keys, model.keys.len() as u64, "seed {seed}, step {step}");
             let attached: usize = kv.lease_ids().iter().map(|&id| kv.lease_time_to_live(id, true, 0).keys.len()).sum();
-            assert_eq!(attached, model.now.values().filter(|kv| kv.lease != LeaseId::NONE).count(), "seed {seed}, step {step}");
+            assert_eq!(attached, model.keys.values().filter(|kv| kv.lease != LeaseId::NONE).count(), "seed {seed}, step {step}");
         }
         check_history(&kv, &model, seed);
     }

@@ -1,56 +1,56 @@
-//! A namespace ordered per key: writes to different keys commute.
+//! Tests of per-key ordering, in which writes to different keys commute.
 
 use crate::support::*;
 use concur_core::{Footprint, StateMachine, Wire};
 use concur_kv::*;
 
-fn touches(shell: &Shell, command: &Command) -> Footprint {
-    StateMachine::footprint(&shell.0, &command.to_bytes())
+fn footprint_of(store: &TestStore, command: &Command) -> Footprint {
+    StateMachine::footprint(&store.0, &command.to_bytes())
 }
 
 #[test]
 fn per_key_revisions_count_changes_of_each_key() {
-    let mut shell = Shell::per_key();
-    assert_eq!(shell.set("a", "1"), 1);
-    assert_eq!(shell.set("b", "1"), 1);
-    assert_eq!(shell.set("a", "2"), 2);
-    let kv = shell.0.get(b"a").unwrap();
+    let mut store = TestStore::per_key();
+    assert_eq!(store.set("a", "1"), 1);
+    assert_eq!(store.set("b", "1"), 1);
+    assert_eq!(store.set("a", "2"), 2);
+    let kv = store.0.get(b"a").unwrap();
     assert_eq!((kv.create_revision.0, kv.mod_revision.0, kv.version), (1, 2, 2));
-    assert_eq!(shell.show(range("a", "\0")), "a=2 b=1");
-    assert_eq!(shell.0.revision(), Revision(0), "there is no revision of the whole");
+    assert_eq!(store.format_range(range("a", "\0")), "a=2 b=1");
+    assert_eq!(store.0.revision(), Revision(0), "there is no global revision");
 }
 
 #[test]
 fn per_key_versions_never_repeat_even_after_a_delete() {
-    let mut shell = Shell::per_key();
-    shell.set("a", "1");
-    shell.delete(delete("a", ""));
-    assert_eq!(shell.show(range("a", "\0")), "");
-    assert_eq!(shell.set("a", "2"), 3);
-    let kv = shell.0.get(b"a").unwrap();
+    let mut store = TestStore::per_key();
+    store.set("a", "1");
+    store.delete(delete("a", ""));
+    assert_eq!(store.format_range(range("a", "\0")), "");
+    assert_eq!(store.set("a", "2"), 3);
+    let kv = store.0.get(b"a").unwrap();
     assert_eq!((kv.create_revision.0, kv.version), (3, 1));
-    shell.delete(delete("a", ""));
-    assert_eq!(shell.run(Command::Forget), Reply::Done { revision: Revision(0) });
-    assert_eq!(shell.0.used_bytes(), 0);
-    assert_eq!(shell.set("a", "3"), 5, "above what was forgotten");
-    assert_eq!(shell.set("new", ""), 5);
+    store.delete(delete("a", ""));
+    assert_eq!(store.run(Command::Forget), Reply::Done { revision: Revision(0) });
+    assert_eq!(store.0.used_bytes(), 0);
+    assert_eq!(store.set("a", "3"), 5, "above the purged revisions");
+    assert_eq!(store.set("new", ""), 5);
 }
 
 #[test]
-fn per_key_order_refuses_requests_for_a_global_revision() {
-    let mut shell = Shell::per_key();
-    shell.set("a", "1");
-    assert_eq!(shell.compact(1), Reply::Refused(KvError::OrderedPerKey));
-    assert_eq!(shell.0.range(&RangeQuery { revision: Revision(1), ..range("a", "") }), Err(KvError::OrderedPerKey));
-    assert!(matches!(shell.0.history(Revision(1), Revision(1)).map(|_| ()), Err(KvError::OrderedPerKey)));
-    assert_eq!(shell.0.hash_at(Revision(1)), Err(KvError::OrderedPerKey));
-    assert!(shell.0.hash_at(Revision(0)).is_ok());
-    assert_eq!(Shell::new().refused(Command::Forget), KvError::OrderedTotally);
+fn per_key_order_rejects_requests_for_a_global_revision() {
+    let mut store = TestStore::per_key();
+    store.set("a", "1");
+    assert_eq!(store.compact(1), Reply::Refused(KvError::OrderedPerKey));
+    assert_eq!(store.0.range(&RangeQuery { revision: Revision(1), ..range("a", "") }), Err(KvError::OrderedPerKey));
+    assert!(matches!(store.0.history(Revision(1), Revision(1)).map(|_| ()), Err(KvError::OrderedPerKey)));
+    assert_eq!(store.0.hash_at(Revision(1)), Err(KvError::OrderedPerKey));
+    assert!(store.0.hash_at(Revision(0)).is_ok());
+    assert_eq!(TestStore::new().expect_rejected(Command::Forget), KvError::OrderedTotally);
 }
 
 #[test]
-fn footprints_name_keys_and_only_keys() {
-    let (total, per_key) = (Shell::new(), Shell::per_key());
+fn footprints_conflict_only_on_shared_keys() {
+    let (total, per_key) = (TestStore::new(), TestStore::per_key());
     let put_a = Command::Put(put("a", "1"));
     let put_b = Command::Put(put("b", "1"));
     let delete_all = Command::DeleteRange(delete("\0", "\0"));
@@ -58,7 +58,7 @@ fn footprints_name_keys_and_only_keys() {
     let exists = compare("x", Relation::Equal, Target::Version(1));
     let txn = Command::Txn(Txn { compare: vec![exists], failure: vec![Op::Put(put("y", ""))], ..Txn::default() });
     let grant = Command::LeaseGrant { id: LeaseId(1), ttl_s: 10 };
-    for (a, b, meet) in [
+    for (a, b, conflicts) in [
         (&put_a, &put_a, true),
         (&put_a, &put_b, false),
         (&put_a, &delete_all, true),
@@ -72,65 +72,65 @@ fn footprints_name_keys_and_only_keys() {
         (&grant, &put_a, true),
         (&grant, &read_ab, true),
     ] {
-        assert_eq!(touches(&per_key, a).interferes(&touches(&per_key, b)), meet, "{a:?} {b:?}");
+        assert_eq!(footprint_of(&per_key, a).interferes(&footprint_of(&per_key, b)), conflicts, "{a:?} {b:?}");
     }
-    assert!(touches(&total, &put_a).interferes(&touches(&total, &put_b)), "one revision for all");
-    assert!(touches(&total, &put_a).interferes(&touches(&total, &read_ab)));
-    assert!(!touches(&total, &read_ab).interferes(&touches(&total, &read_ab)));
+    assert!(footprint_of(&total, &put_a).interferes(&footprint_of(&total, &put_b)), "all writes share the global revision");
+    assert!(footprint_of(&total, &put_a).interferes(&footprint_of(&total, &read_ab)));
+    assert!(!footprint_of(&total, &read_ab).interferes(&footprint_of(&total, &read_ab)));
 }
 
-/// Swaps neighbouring commands without conflicts at random, and applies both orders.
+/// Randomly swaps adjacent commands that do not conflict, and applies both orders.
 #[test]
 fn commands_without_conflicts_commute() {
-    let mut exchanged = 0;
+    let mut swaps = 0;
     for seed in 0..200 {
-        let mut random = Generator { keys: 12, ..Generator::new(seed) };
-        let mut one = Shell::per_key();
+        let mut generator = CommandGenerator { keys: 12, ..CommandGenerator::new(seed) };
+        let mut original = TestStore::per_key();
         let mut commands = vec![];
         for n in 0..120 {
-            let command = random.command(&one.0, n * 100);
-            commands.push((n, command.clone(), one.at(n * 100, command)));
+            let command = generator.command(&original.0, n * 100);
+            commands.push((n, command.clone(), original.run_at(n * 100, command)));
         }
         let mut order: Vec<usize> = (0..commands.len()).collect();
-        let footprints: Vec<Footprint> = commands.iter().map(|(_, command, _)| touches(&one, command)).collect();
+        let footprints: Vec<Footprint> = commands.iter().map(|(_, command, _)| footprint_of(&original, command)).collect();
         for _ in 0..4000 {
-            let i = random.rng.below(order.len() as u64 - 1) as usize;
+            let i = generator.rng.below(order.len() as u64 - 1) as usize;
             if !footprints[order[i]].interferes(&footprints[order[i + 1]]) {
                 order.swap(i, i + 1);
-                exchanged += 1;
+                swaps += 1;
             }
         }
-        let mut other = Shell::per_key();
-        for place in order {
-            let (n, command, reply) = &commands[place];
-            assert_eq!(&other.at(n * 100, command.clone()), reply, "seed {seed}: {command:?}");
+        let mut reordered = TestStore::per_key();
+        for index in order {
+            let (n, command, reply) = &commands[index];
+            assert_eq!(&reordered.run_at(n * 100, command.clone()), reply, "seed {seed}: {command:?}");
         }
-        assert_eq!(other.0.digest(), one.0.digest(), "seed {seed}");
-        assert!(other.0.image().eq(one.0.image()), "seed {seed}");
+        assert_eq!(reordered.0.digest(), original.0.digest(), "seed {seed}");
+        assert!(reordered.0.state_entries().eq(original.0.state_entries()), "seed {seed}");
     }
-    assert!(exchanged > 1000);
+    assert!(swaps > 1000);
 }
 
 #[test]
-fn per_key_quota_refuses_only_by_alarm() {
-    let mut shell = Shell(Kv::new(Config { ordering: Ordering::PerKey, quota_bytes: 100, ..Config::default() }));
-    shell.set("a", "0123456789");
-    shell.set("b", "0123456789");
-    assert!(shell.0.is_over_quota());
-    assert_eq!(shell.set("c", ""), 1);
-    shell.run(Command::AlarmArm { alarm: Alarm { member: 1, kind: AlarmKind::NoSpace } });
-    assert_eq!(shell.refused(Command::Put(put("d", ""))), KvError::NoSpace);
+fn per_key_quota_is_enforced_only_by_alarm() {
+    let mut store = TestStore(Kv::new(Config { ordering: Ordering::PerKey, quota_bytes: 100, ..Config::default() }));
+    store.set("a", "0123456789");
+    store.set("b", "0123456789");
+    assert!(store.0.is_over_quota());
+    assert_eq!(store.set("c", ""), 1);
+    store.run(Command::AlarmArm { alarm: Alarm { member: 1, kind: AlarmKind::NoSpace } });
+    assert_eq!(store.expect_rejected(Command::Put(put("d", ""))), KvError::NoSpace);
 }
 
 #[test]
 fn per_key_order_supports_leases() {
-    let mut shell = Shell::per_key();
-    shell.grant(7, 10, 0);
-    shell.put(Put { lease: LeaseId(7), ..put("a", "") });
-    shell.put(Put { lease: LeaseId(7), ..put("b", "") });
-    shell.set("c", "");
-    let leases = shell.0.expired(10_000, 10);
-    shell.at(10_000, Command::LeaseExpire { leases });
-    assert_eq!(shell.show(range("a", "\0")), "c=");
-    assert_eq!(shell.0.applied().len(), 2);
+    let mut store = TestStore::per_key();
+    store.grant(7, 10, 0);
+    store.put(Put { lease: LeaseId(7), ..put("a", "") });
+    store.put(Put { lease: LeaseId(7), ..put("b", "") });
+    store.set("c", "");
+    let leases = store.0.expired(10_000, 10);
+    store.run_at(10_000, Command::LeaseExpire { leases });
+    assert_eq!(store.format_range(range("a", "\0")), "c=");
+    assert_eq!(store.0.applied().len(), 2);
 }

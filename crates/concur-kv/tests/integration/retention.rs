@@ -1,4 +1,4 @@
-//! Automatic compaction by whoever leads, in virtual time: three replicas, a leader that changes, clocks that differ.
+//! Tests of auto-compaction in virtual time, with three replicas, leader changes and clock skew.
 
 use concur_kv::{AutoCompaction, Command, Config, Kv, Put, RangeQuery, Retention, Revision};
 
@@ -9,13 +9,14 @@ struct Node {
     kv: Kv,
     auto: AutoCompaction,
     sample_at_ms: u64,
-    /// How far its clock is ahead.
-    ahead_ms: u64,
+    /// How far the node's clock is ahead.
+    clock_skew_ms: u64,
 }
 
-/// Runs for a while, a write a minute, and looks at the stores after each.
-fn run(retention: Retention, hours: u64, look: impl Fn(&[Node], &[u64], u64)) {
-    let node = |ahead_ms| Node { kv: Kv::new(Config::default()), auto: AutoCompaction::new(retention), sample_at_ms: 0, ahead_ms };
+/// Simulates one write per minute, and checks the stores after each.
+fn run(retention: Retention, hours: u64, check: impl Fn(&[Node], &[u64], u64)) {
+    let node =
+        |clock_skew_ms| Node { kv: Kv::new(Config::default()), auto: AutoCompaction::new(retention), sample_at_ms: 0, clock_skew_ms };
     let mut nodes = [node(0), node(20_000), node(45_000)];
     // When each revision was written.
     let mut written_ms = vec![0, 0];
@@ -25,22 +26,22 @@ fn run(retention: Retention, hours: u64, look: impl Fn(&[Node], &[u64], u64)) {
         written_ms.push(now_ms);
         let leader = (minute / 50 % 3) as usize;
         for (i, node) in nodes.iter_mut().enumerate() {
-            // As the node does: everybody samples, whoever leads proposes.
-            let own_ms = now_ms + node.ahead_ms;
-            let Some(every_ms) = node.auto.interval_ms().filter(|_| own_ms >= node.sample_at_ms) else { continue };
-            node.sample_at_ms = own_ms + every_ms;
-            let target = node.auto.sample(own_ms, node.kv.revision());
+            // As in the server: every node samples, and only the leader proposes.
+            let local_ms = now_ms + node.clock_skew_ms;
+            let Some(interval_ms) = node.auto.interval_ms().filter(|_| local_ms >= node.sample_at_ms) else { continue };
+            node.sample_at_ms = local_ms + interval_ms;
+            let target = node.auto.sample(local_ms, node.kv.revision());
             commands.extend(target.filter(|_| i == leader).map(|revision| Command::Compact { revision }));
         }
         for node in &mut nodes {
             commands.iter().for_each(|command| drop(node.kv.execute(command, now_ms)));
         }
-        look(&nodes, &written_ms, now_ms);
+        check(&nodes, &written_ms, now_ms);
     }
     assert!(nodes[0].kv.compacted() > Revision(1), "something was compacted");
 }
 
-/// Whether a revision can be read on all.
+/// Whether a revision is readable on all nodes.
 fn is_readable(nodes: &[Node], revision: i64) -> bool {
     let all = RangeQuery { key: "\0".into(), range_end: "\0".into(), revision: Revision(revision), ..RangeQuery::default() };
     nodes.iter().all(|node| node.kv.range(&all).is_ok())
@@ -50,9 +51,9 @@ fn is_readable(nodes: &[Node], revision: i64) -> bool {
 fn retention_keeps_the_period_across_leaders() {
     for keep_ms in [10 * MINUTE_MS, HOUR_MS, 5 * HOUR_MS] {
         run(Retention::Period { keep_ms }, 24, |nodes, written_ms, now_ms| {
-            let young = written_ms.iter().rposition(|&at_ms| at_ms + keep_ms < now_ms).map_or(1, |at| at as i64 + 1);
-            assert!(is_readable(nodes, young.min(nodes[0].kv.revision().0)), "{young} at {now_ms}");
-            // A leader that was just chosen goes by its own samples: at most one interval more is kept, and a change of leader.
+            let oldest_required = written_ms.iter().rposition(|&at_ms| at_ms + keep_ms < now_ms).map_or(1, |at| at as i64 + 1);
+            assert!(is_readable(nodes, oldest_required.min(nodes[0].kv.revision().0)), "{oldest_required} at {now_ms}");
+            // A new leader uses its own samples, so history may be kept for one more interval plus a leader change.
             let old_ms = 3 * keep_ms.min(HOUR_MS) + keep_ms + 100 * MINUTE_MS;
             let old = written_ms.iter().rposition(|&at_ms| at_ms + old_ms < now_ms);
             assert!(old.is_none_or(|old| old < 2 || !is_readable(nodes, old as i64)), "{old:?} at {now_ms}");

@@ -1,6 +1,6 @@
-//! A store that starts from its stored index equals one that reads its whole image, and a wrong index is never used.
+//! Tests that starting from the stored index equals a full load, and that an invalid index is never used.
 
-use crate::support::engine::{Engine, assert_same};
+use crate::support::engine::{TestEngine, assert_same};
 use crate::support::*;
 use bytes::Bytes;
 use concur_core::{Change, Rng, StateMachine};
@@ -8,19 +8,19 @@ use concur_kv::*;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A store on an engine that keeps its index.
+/// A store with an engine that stores its index.
 struct Node {
     kv: Kv,
-    image: Arc<Engine>,
-    index: Arc<Engine>,
+    state: Arc<TestEngine>,
+    index: Arc<TestEngine>,
 }
 
 impl Node {
     fn new(index_entries_min: u64, cache_bytes_max: usize) -> Self {
-        let (mut kv, index) = (Kv::new(Config::default()), Arc::new(Engine::default()));
-        let image = Arc::new(Engine { index: Some(index.clone()), index_entries_min, cache_bytes_max, ..Engine::default() });
-        kv.stored_in(image.clone());
-        Self { kv, image, index }
+        let (mut kv, index) = (Kv::new(Config::default()), Arc::new(TestEngine::default()));
+        let state = Arc::new(TestEngine { index: Some(index.clone()), index_entries_min, cache_bytes_max, ..TestEngine::default() });
+        kv.stored_in(state.clone());
+        Self { kv, state, index }
     }
 
     fn filled(keys: u64, value: &str) -> Self {
@@ -31,112 +31,115 @@ impl Node {
 
     fn run(&mut self, command: Command) {
         self.kv.execute(&command, 0);
-        self.image.write(self.kv.changes());
+        self.state.write(self.kv.changes());
         self.index.write(self.kv.index_changes());
     }
 
     /// Lets the index catch up.
-    fn rest(&mut self) {
-        (0..100).for_each(|_| self.run(idle()));
+    fn run_until_idle(&mut self) {
+        (0..100).for_each(|_| self.run(no_op()));
         assert_eq!(self.kv.index_changes(), []);
     }
 
-    fn keys(&self) -> Vec<Bytes> {
+    fn part_keys(&self) -> Vec<Bytes> {
         self.index.entries.lock().unwrap().keys().cloned().collect()
     }
 
     fn resume(&mut self) {
         self.kv = Kv::new(Config::default());
-        self.kv.resume(self.image.clone()).unwrap();
+        self.kv.resume(self.state.clone()).unwrap();
     }
 
-    /// Resumes, and returns the same store as a load of the whole image makes it.
+    /// Restarts the store and compares it with a full load of the stored state, which it returns.
     fn restart(&mut self) -> Kv {
         self.resume();
-        let whole = Kv::from_image(Config::default(), &mut self.image.entries.lock().unwrap().clone().into_iter()).unwrap();
-        assert_eq!((self.kv.digest(), self.kv.answer(&Query::Status)), (whole.digest(), whole.answer(&Query::Status)));
-        assert!(self.kv.cached_bytes() <= self.image.cache_bytes_max);
-        assert_same(&self.kv, &whole);
-        whole
+        let reference = Kv::from_state_entries(Config::default(), &mut self.state.entries.lock().unwrap().clone().into_iter()).unwrap();
+        assert_eq!((self.kv.digest(), self.kv.answer(&Query::Status)), (reference.digest(), reference.answer(&Query::Status)));
+        assert!(self.kv.cached_bytes() <= self.state.cache_bytes_max);
+        assert_same(&self.kv, &reference);
+        reference
     }
 
-    fn scanned_bytes(&self) -> usize {
-        std::mem::take(&mut self.image.scanned_bytes.lock().unwrap())
+    fn take_scanned_bytes(&self) -> usize {
+        std::mem::take(&mut self.state.scanned_bytes.lock().unwrap())
     }
 }
 
-/// Applies commands beside a store that has all in memory, and crashes now and then. Returns how many starts used the index.
-fn crash_often(seed: u64, node: &mut Node, steps: u64, mut draw: impl FnMut(&Kv, u64) -> Command) -> u64 {
-    let (mut rng, mut whole, mut lag, mut used) = (Rng::new(!seed), node.restart(), VecDeque::new(), 0);
+/// Applies commands alongside an in-memory reference store, with random crashes. Returns how many restarts used the index.
+fn run_with_crashes(seed: u64, node: &mut Node, steps: u64, mut next_command: impl FnMut(&Kv, u64) -> Command) -> u64 {
+    let (mut rng, mut reference, mut unwritten, mut index_starts) = (Rng::new(!seed), node.restart(), VecDeque::new(), 0);
     for now_ms in (0..steps).map(|step| step * 300) {
-        let command = draw(&whole, now_ms);
-        assert_eq!(node.kv.execute(&command, now_ms), whole.execute(&command, now_ms), "seed {seed}: {command:?}");
-        assert_eq!(node.kv.digest(), whole.digest(), "seed {seed}: {command:?}");
-        lag.extend(rng.chance(800_000).then(|| (node.image.clone(), node.kv.changes())));
-        lag.extend(rng.chance(500_000).then(|| (node.index.clone(), node.kv.index_changes())));
+        let command = next_command(&reference, now_ms);
+        assert_eq!(node.kv.execute(&command, now_ms), reference.execute(&command, now_ms), "seed {seed}: {command:?}");
+        assert_eq!(node.kv.digest(), reference.digest(), "seed {seed}: {command:?}");
+        unwritten.extend(rng.chance(800_000).then(|| (node.state.clone(), node.kv.changes())));
+        unwritten.extend(rng.chance(500_000).then(|| (node.index.clone(), node.kv.index_changes())));
         if rng.chance(300_000) {
-            lag.drain(..rng.below(lag.len() as u64 + 1) as usize).for_each(|(map, changes)| map.write(changes));
+            unwritten.drain(..rng.below(unwritten.len() as u64 + 1) as usize).for_each(|(map, changes)| map.write(changes));
         }
         if rng.chance(50_000) {
-            // The index may lag the image, too.
-            let images = lag.drain(..).filter(|(map, _)| map.index.is_some());
-            images.take(rng.below(8) as usize).for_each(|(map, changes)| map.write(changes));
-            whole = node.restart();
-            let has_a_round = node.keys().iter().any(|key| key.ends_with(&[1]));
-            assert_eq!(node.kv.started_from_index(), Ok(has_a_round), "seed {seed}");
-            used += u64::from(has_a_round);
+            // The index may also lag the stored state.
+            let state_writes = unwritten.drain(..).filter(|(map, _)| map.index.is_some());
+            state_writes.take(rng.below(8) as usize).for_each(|(map, changes)| map.write(changes));
+            reference = node.restart();
+            let has_complete_round = node.part_keys().iter().any(|key| key.ends_with(&[1]));
+            assert_eq!(node.kv.started_from_index(), Ok(has_complete_round), "seed {seed}");
+            index_starts += u64::from(has_complete_round);
         }
     }
-    used
+    index_starts
 }
 
 #[test]
 fn start_from_the_index_equals_a_full_load() {
-    let mut used = 0;
+    let mut index_starts = 0;
     for seed in 0..150 {
-        let mut random = Generator { keys: [1, 6, 40, 300][seed as usize % 4], ..Generator::new(seed) };
-        used +=
-            crash_often(seed, &mut Node::new(2 + seed % 5 * 4, seed as usize % 3 * 400), 400, |kv, now_ms| match random.rng.below(10) {
-                0 => {
-                    let key = format!("k{}{}", "\0".repeat(random.rng.below(30) as usize), "x".repeat(random.rng.below(2) as usize));
-                    Command::Put(put(&key, &"v".repeat(random.rng.below(2) as usize * 2500)))
+        let mut generator = CommandGenerator { keys: [1, 6, 40, 300][seed as usize % 4], ..CommandGenerator::new(seed) };
+        index_starts +=
+            run_with_crashes(seed, &mut Node::new(2 + seed % 5 * 4, seed as usize % 3 * 400), 400, |kv, now_ms| {
+                match generator.rng.below(10) {
+                    0 => {
+                        let key =
+                            format!("k{}{}", "\0".repeat(generator.rng.below(30) as usize), "x".repeat(generator.rng.below(2) as usize));
+                        Command::Put(put(&key, &"v".repeat(generator.rng.below(2) as usize * 2500)))
+                    }
+                    _ => generator.command(kv, now_ms),
                 }
-                _ => random.command(kv, now_ms),
             });
     }
-    assert!(used > 2000, "{used}");
+    assert!(index_starts > 2000, "{index_starts}");
 }
 
 #[test]
 fn start_during_overlapping_compactions_equals_a_full_load() {
     for seed in 0..3 {
-        let (mut node, mut random) = (Node::new(2000, 5000), Generator::new(seed));
+        let (mut node, mut generator) = (Node::new(2000, 5000), CommandGenerator::new(seed));
         for _ in 0..110 {
-            let first = random.rng.below(1000);
-            node.run(Command::Txn(then((first..first + 100).map(|key| Op::Put(put(&format!("k{key}"), "v"))).collect())));
+            let first = generator.rng.below(1000);
+            node.run(Command::Txn(txn_of((first..first + 100).map(|key| Op::Put(put(&format!("k{key}"), "v"))).collect())));
             node.run(Command::DeleteRange(delete(&format!("k{first}"), &format!("k{}", first + 30))));
         }
         let mut overlaps = 0;
-        let used = crash_often(seed, &mut node, 150, |kv, now_ms| {
+        let index_starts = run_with_crashes(seed, &mut node, 150, |kv, now_ms| {
             let compacts = now_ms % 15_000 == 0;
             overlaps += u64::from(compacts && kv.is_compacting());
-            if compacts { Command::Compact { revision: kv.revision() } } else { Command::Put(random.put()) }
+            if compacts { Command::Compact { revision: kv.revision() } } else { Command::Put(generator.put()) }
         });
-        assert!(used > 0 && overlaps > 0, "seed {seed}");
+        assert!(index_starts > 0 && overlaps > 0, "seed {seed}");
     }
 }
 
 #[test]
 fn start_reads_about_a_tenth_of_the_values() {
-    let names: [fn(u64) -> u64; 4] = [|n| n, |n| 9999 - n, |n| n * 7919 % 1000, |_| 0];
-    for name in names {
+    let key_patterns: [fn(u64) -> u64; 4] = [|n| n, |n| 9999 - n, |n| n * 7919 % 1000, |_| 0];
+    for pattern in key_patterns {
         let mut node = Node::new(50, 0);
         for n in 1..=2000 {
-            node.run(Command::Put(put(&format!("k{:04}", name(n)), &"v".repeat(985))));
+            node.run(Command::Put(put(&format!("k{:04}", pattern(n)), &"v".repeat(985))));
             if n % 500 == 0 {
                 node.resume();
-                assert!(node.scanned_bytes() as u64 / 1000 <= n / 8);
-                assert!(node.keys().len() as u64 <= n / 4 + 3);
+                assert!(node.take_scanned_bytes() as u64 / 1000 <= n / 8);
+                assert!(node.part_keys().len() as u64 <= n / 4 + 3);
             }
         }
     }
@@ -144,20 +147,20 @@ fn start_reads_about_a_tenth_of_the_values() {
 
 #[test]
 fn small_store_has_no_index() {
-    assert!(Node::filled(49, "v").keys().is_empty());
+    assert!(Node::filled(49, "v").part_keys().is_empty());
     let mut node = Node::filled(100, "v");
     node.run(Command::DeleteRange(delete("k", "l")));
     node.run(Command::Put(put("a", "v")));
-    assert!(!node.keys().is_empty());
+    assert!(!node.part_keys().is_empty());
     node.run(Command::Compact { revision: node.kv.revision() });
-    assert!(node.keys().is_empty());
+    assert!(node.part_keys().is_empty());
 }
 
 #[test]
-fn dropped_index_is_built_again_while_the_store_is_idle() {
+fn dropped_index_is_rebuilt_while_idle() {
     let mut node = Node::filled(200, "v");
     node.index.entries.lock().unwrap().clear();
-    node.rest();
+    node.run_until_idle();
     node.restart();
     assert_eq!(node.kv.started_from_index(), Ok(true));
     assert_eq!(node.kv.index_changes(), []);
@@ -178,18 +181,18 @@ fn compaction_after_a_start_does_not_read_large_values() {
         (0..100).for_each(|n| node.run(Command::Put(put(&format!("k{}", n % 7), &"v".repeat(if n % 4 == 0 { 50_000 } else { 5 })))));
         node.restart();
         assert_eq!(node.kv.started_from_index(), Ok(from_index));
-        node.scanned_bytes();
+        node.take_scanned_bytes();
         node.run(Command::Compact { revision: Revision(95) });
-        assert!(node.scanned_bytes() < 50_000);
+        assert!(node.take_scanned_bytes() < 50_000);
     }
 }
 
 #[test]
-fn wrong_index_is_refused_and_replaced() {
+fn invalid_index_is_rejected_and_replaced() {
     for seed in 0..140 {
         let (mut node, mut rng) = (Node::filled(60, "v"), Rng::new(seed));
         node.index.entries.lock().unwrap().clear();
-        node.rest();
+        node.run_until_idle();
         let mut parts = node.index.entries.lock().unwrap().clone();
         let (key, part) = parts.clone().into_iter().nth(rng.below(parts.len() as u64 - 1) as usize).unwrap();
         let at = rng.below(part.len() as u64) as usize;
@@ -205,16 +208,16 @@ fn wrong_index_is_refused_and_replaced() {
         node.index.entries.lock().unwrap().clone_from(&parts);
         node.restart();
         assert!(node.kv.started_from_index().is_err(), "seed {seed}");
-        node.rest();
+        node.run_until_idle();
         node.restart();
         assert_eq!(node.kv.started_from_index(), Ok(true), "seed {seed}");
-        assert!(node.keys().iter().all(|key| !parts.contains_key(key)), "seed {seed}");
+        assert!(node.part_keys().iter().all(|key| !parts.contains_key(key)), "seed {seed}");
     }
 }
 
 #[test]
-fn image_that_lacks_a_revision_is_refused_with_an_index_too() {
+fn missing_revision_is_detected_with_an_index() {
     let node = Node::filled(100, "v");
-    node.image.write(vec![Change { key: node.kv.image().nth(10).unwrap().0, value: None }]);
-    assert!(Kv::new(Config::default()).resume(node.image).unwrap_err().to_string().contains("nothing at revision"));
+    node.state.write(vec![Change { key: node.kv.state_entries().nth(10).unwrap().0, value: None }]);
+    assert!(Kv::new(Config::default()).resume(node.state).unwrap_err().to_string().contains("no record at revision"));
 }

@@ -4,13 +4,13 @@ use crate::candidate::Candidate;
 use crate::comparison::Comparison;
 use crate::downscale::Downscale;
 use crate::fault::Fault;
-use crate::parallel::each;
-use crate::race::SearchError;
+use crate::parallel::parallel_map;
 use crate::setting::Setting;
+use crate::successive_halving::SearchError;
 use crate::trial::{Conditions, load};
 use concur::Workload;
 use concur_sim::load::{Load, LoadError, run};
-use concur_viz::{Line, Loss, Losses, Outcome, Span};
+use concur_viz::{Line, Loss, LossMatrix, Outcome, Span};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -32,26 +32,28 @@ impl Comparison<'_> {
     ///
     /// # Errors
     /// If the simulator refuses a run.
-    pub fn fault(&self) -> Result<concur_viz::Fault, SearchError> {
+    pub fn fault(&self) -> Result<concur_viz::FaultTimeline, SearchError> {
         let (best, outage) = (&self.best().ranked.candidate, Outage::new(self));
         let region = best.critical_regions().first().copied().unwrap_or(best.replicas[0]);
         let fault = self.best().worst().map_or(Fault::Lost(vec![region]), |(fault, _)| fault.clone());
-        let lines = each(self.runner.threads, &self.compared(), |standing| outage.throughput(&standing.ranked.candidate, &fault));
-        Ok(concur_viz::Fault { lines: lines.into_iter().collect::<Result<_, _>>()?, spans: vec![outage.span(&fault)] })
+        let lines = parallel_map(self.runner.threads, &self.contender_standings(), |standing| {
+            outage.throughput(&standing.ranked.candidate, &fault)
+        });
+        Ok(concur_viz::FaultTimeline { lines: lines.into_iter().collect::<Result<_, _>>()?, spans: vec![outage.span(&fault)] })
     }
 
     /// The effect of losing each region with replicas, and of each configured loss.
-    pub fn losses(&self) -> Losses {
+    pub fn losses(&self) -> LossMatrix {
         let (outage, candidates) =
-            (Outage::new(self), self.compared().into_iter().map(|standing| &standing.ranked.candidate).collect::<Vec<_>>());
+            (Outage::new(self), self.contender_standings().into_iter().map(|standing| &standing.ranked.candidate).collect::<Vec<_>>());
         let regions = candidates.iter().flat_map(|candidate| &candidate.replicas).map(|region| vec![*region]);
         let losses: BTreeSet<Vec<usize>> = regions.chain(self.setting.losses.iter().filter(|lost| lost.len() > 1).cloned()).collect();
         let cells: Vec<(&Vec<usize>, &Candidate)> =
             losses.iter().flat_map(|lost| candidates.iter().map(move |candidate| (lost, *candidate))).collect();
-        let outcomes = each(self.runner.threads, &cells, |(lost, candidate)| outage.outcome(candidate, lost));
+        let outcomes = parallel_map(self.runner.threads, &cells, |(lost, candidate)| outage.outcome(candidate, lost));
         let loss =
             |(lost, outcomes): (&Vec<usize>, &[Outcome])| Loss { name: self.setting.places.list(lost, "and"), outcomes: outcomes.to_vec() };
-        Losses {
+        LossMatrix {
             strategies: candidates.iter().map(|candidate| candidate.name().into()).collect(),
             losses: losses.iter().zip(outcomes.chunks(candidates.len())).map(loss).collect(),
         }
@@ -67,7 +69,7 @@ impl<'s> Outage<'s> {
             let election = load(&setting, candidate, &Conditions::of(&setting), 0).election;
             Downscale::new(&setting, candidate, 1.0, setting.workload.reads, &[]).slowest_s.max(election.as_secs_f64() / 6.0)
         };
-        let step_s = comparison.compared().iter().map(|standing| step_s(&standing.ranked.candidate)).fold(0.5, f64::max);
+        let step_s = comparison.contender_standings().iter().map(|standing| step_s(&standing.ranked.candidate)).fold(0.5, f64::max);
         Self { setting, step: Duration::from_secs_f64((step_s * 4.0).ceil() / 4.0), seed: comparison.runner.seed }
     }
 
@@ -95,7 +97,7 @@ impl<'s> Outage<'s> {
     fn outcome(&self, candidate: &Candidate, lost: &[usize]) -> Outcome {
         let (survives, fault) = (candidate.survives(lost), Fault::Lost(lost.to_vec()));
         let is_hit = candidate.replicas.iter().any(|region| lost.contains(region));
-        let picture = concur_viz::Fault { lines: Vec::new(), spans: vec![self.span(&fault)] };
+        let picture = concur_viz::FaultTimeline { lines: Vec::new(), spans: vec![self.span(&fault)] };
         let line = (survives && is_hit).then(|| self.throughput(candidate, &fault).ok()).flatten();
         Outcome { reads: survives, writes: survives, pause_ms: line.map_or(0.0, |line| picture.pause_s(&line) * 1e3) }
     }

@@ -19,7 +19,7 @@ impl Comparison<'_> {
         let site = |(place, name): (usize, &String)| {
             let clients = setting.clients.iter().find(|(known, _)| *known == place).map_or(0.0, |(_, share)| *share);
             let leader = candidate.leader_region().filter(|_| candidate.strategy.0.traits.delay == Delay::Leader);
-            let coordinator = leader.unwrap_or(replicas[setting.entry(replicas, &[], place).1]);
+            let coordinator = leader.unwrap_or(replicas[setting.nearest_replica(replicas, &[], place).1]);
             let mut quorum = replicas.clone();
             quorum.sort_by_key(|&region| (region != coordinator, setting.places.round_trips[coordinator][region]));
             quorum.truncate(voters);

@@ -7,7 +7,9 @@ use crate::setting::Setting;
 use crate::standing::{Standing, mean_of};
 use crate::text::{counted, list, ms};
 use crate::trial::Trial;
-use concur_viz::{Axis as Label, Crossing, Crossovers, Front, Knee, Line, Row, Tail, Unit, ValidationCurve, WhoPays};
+use concur_viz::{
+    Axis as Label, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit, ValidationCurve,
+};
 
 pub(super) const MACHINE_NOTE: &str = "The simulated machines have two cores; `concur bench` measures your own.";
 /// The numbers of replicas in the validation curve, beside those of the scenario.
@@ -19,7 +21,7 @@ const TAIL_QUANTILES: usize = 1_000;
 
 impl Comparison<'_> {
     /// The candidates by their mean latency when healthy and under their worst fault, and by their traffic between regions.
-    pub fn front(&self) -> Front {
+    pub fn front(&self) -> ParetoFront {
         let candidate = |standing: &Standing| concur_viz::Candidate {
             name: standing.ranked.candidate.name().into(),
             detail: standing.ranked.candidate.detail(&self.setting),
@@ -33,7 +35,7 @@ impl Comparison<'_> {
             Some(fault) => fault.says(&self.setting.places),
             None => "nothing fails".into(),
         };
-        Front {
+        ParetoFront {
             fear,
             cost: Label::new("bytes between regions for each operation", Unit::Bytes),
             candidates: self.standings.iter().map(candidate).collect(),
@@ -59,7 +61,7 @@ impl Comparison<'_> {
     }
 
     /// The mean latency of each region's clients.
-    pub fn who_pays(&self) -> WhoPays {
+    pub fn who_pays(&self) -> RegionLatencies {
         let places = || self.setting.clients.iter().map(|(place, _)| *place);
         let row = |standing: &Standing| {
             Row::new(
@@ -67,14 +69,14 @@ impl Comparison<'_> {
                 places().map(|place| standing.distribution(|sample| sample.place == place).mean_ms()),
             )
         };
-        WhoPays {
+        RegionLatencies {
             regions: places().map(|place| self.setting.places.names[place].clone()).collect(),
-            rows: self.compared().into_iter().map(row).collect(),
+            rows: self.contender_standings().into_iter().map(row).collect(),
         }
     }
 
     /// The weighted distribution of the latency of writes, or of reads if there are no writes.
-    pub fn tail(&self) -> Tail {
+    pub fn tail(&self) -> TailLatency {
         let is_read = self.setting.workload.reads >= 1.0;
         let row = |standing: &Standing| {
             let distribution = standing.distribution(|sample| sample.is_read == is_read);
@@ -83,8 +85,8 @@ impl Comparison<'_> {
                 (1..=TAIL_QUANTILES).map(|rank| distribution.quantile_ms(rank as f64 / TAIL_QUANTILES as f64)),
             )
         };
-        Tail {
-            rows: self.compared().into_iter().map(row).collect(),
+        TailLatency {
+            rows: self.contender_standings().into_iter().map(row).collect(),
             goal_ms: self.setting.goals.write_latency.filter(|_| !is_read).map(ms),
         }
     }
@@ -95,14 +97,14 @@ impl Comparison<'_> {
     }
 
     /// The latency by the throughput, up to saturation.
-    pub fn knee(&self) -> Knee {
-        let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Load) else { return Knee::default() };
+    pub fn knee(&self) -> LoadCurve {
+        let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Load) else { return LoadCurve::default() };
         let quantile = |trials: &[Trial], share: f64| mean_of(trials, |trial| trial.quantile_ms(share));
         let mut lines = self.lines(curve, |_, trials| (mean_of(trials, |trial| trial.throughput), quantile(trials, 0.5)));
         for (line, (_, points)) in lines.iter_mut().zip(&curve.lines) {
             line.band = points.iter().map(|trials| (quantile(trials, 0.5), quantile(trials, 0.99))).collect();
         }
-        Knee { lines }
+        LoadCurve { lines }
     }
 
     /// The mean latency by the number of replicas, among candidates that meet the constraints.
@@ -123,7 +125,7 @@ impl Comparison<'_> {
         ValidationCurve {
             knob: Label::new("number of replicas", Unit::Of("replicas".into())),
             measure: Label::new("idle mean latency", Unit::Milliseconds),
-            lines: self.compared().into_iter().map(line).collect(),
+            lines: self.contender_standings().into_iter().map(line).collect(),
             set: Some(self.best().ranked.candidate.replicas.len() as f64),
         }
     }

@@ -1,12 +1,12 @@
 //! The pictures of single operations in the recommended system: the messages of one write, and reads by level.
 
 use crate::comparison::Comparison;
-use crate::race::SearchError;
+use crate::successive_halving::SearchError;
 use crate::text::{ms, time};
 use crate::trial::{Conditions, load};
 use concur::Level;
-use concur_sim::load::{Clients, Cost, Load, Sent, run};
-use concur_viz::{Lanes, Levels, Message, RegionReads};
+use concur_sim::load::{Clients, Cost, Load, MessageRecord, run};
+use concur_viz::{Message, ReadLevels, RegionReads, SequenceDiagram};
 use std::time::Duration;
 
 /// About how many reads of each level and region are measured.
@@ -17,7 +17,7 @@ impl Comparison<'_> {
     ///
     /// # Errors
     /// If the simulator refuses the run.
-    pub fn lanes(&self) -> Result<Lanes, SearchError> {
+    pub fn lanes(&self) -> Result<SequenceDiagram, SearchError> {
         let (setting, candidate) = (&self.setting, &self.best().ranked.candidate);
         let place = setting.clients.iter().rev().max_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(place, _)| *place);
         let measured = run(&Load {
@@ -31,12 +31,12 @@ impl Comparison<'_> {
             ..load(setting, candidate, &Conditions::of(setting), self.runner.seed)
         })?;
         let names: Vec<String> = candidate.replicas.iter().map(|region| setting.places.names[*region].clone()).collect();
-        let lanes = Lanes { strategy: candidate.name().into(), replicas: names.clone(), ..Lanes::default() };
+        let lanes = SequenceDiagram { strategy: candidate.name().into(), replicas: names.clone(), ..SequenceDiagram::default() };
         let Some(answer) = measured.answers.first() else { return Ok(lanes) };
         // Times are subtracted in whole nanoseconds: the first message leaves at the very moment at which the write arrives.
-        let way = setting.places.round_trips[place][candidate.replicas[answer.by]] / 2;
-        let (arrives, answered) = (answer.asked + way, (answer.asked + answer.took).saturating_sub(way));
-        let message = |sent: &Sent| Message {
+        let access_delay = setting.places.round_trips[place][candidate.replicas[answer.by]] / 2;
+        let (arrives, answered) = (answer.asked + access_delay, (answer.asked + answer.took).saturating_sub(access_delay));
+        let message = |sent: &MessageRecord| Message {
             kind: sent.what.clone(),
             text: format!(
                 "{} from {} to {}, {} bytes, {} in transit",
@@ -52,14 +52,14 @@ impl Comparison<'_> {
             received_ms: ms(sent.arrived - arrives),
         };
         let messages = measured.messages.iter().filter(|sent| (arrives..=answered).contains(&sent.left)).map(message).collect();
-        Ok(Lanes { client_at: answer.by, answered_ms: Some(ms(answered.saturating_sub(arrives))), messages, ..lanes })
+        Ok(SequenceDiagram { client_at: answer.by, answered_ms: Some(ms(answered.saturating_sub(arrives))), messages, ..lanes })
     }
 
     /// Latency and staleness of reads in each region, in the recommended system under the scenario's workload.
     ///
     /// # Errors
     /// If the simulator refuses the run.
-    pub fn levels(&self) -> Result<Levels, SearchError> {
+    pub fn levels(&self) -> Result<ReadLevels, SearchError> {
         let (setting, candidate) = (self.setting(), &self.best().ranked.candidate);
         // Long enough for the slowest region to be answered many times.
         let slowest_ms = setting.clients.iter().map(|(place, _)| setting.write_ms(candidate, *place, &[])).fold(0.0, f64::max);
@@ -74,10 +74,10 @@ impl Comparison<'_> {
         }
         let measured = run(&load)?;
         let median_ms = |reader: usize| {
-            let mut took: Vec<_> =
+            let mut latencies: Vec<_> =
                 measured.answers.iter().filter(|answer| answer.client == first + reader).map(|answer| answer.took).collect();
-            took.sort_unstable();
-            took.get(took.len() / 2).copied().map_or(f64::NAN, ms)
+            latencies.sort_unstable();
+            latencies.get(latencies.len() / 2).copied().map_or(f64::NAN, ms)
         };
         let region = |(number, &(place, _)): (usize, &(usize, f64))| RegionReads {
             name: setting.places.names[place].clone(),
@@ -91,6 +91,6 @@ impl Comparison<'_> {
              distances; load and faults add to it, and only bounded limits it.",
             candidate.name()
         );
-        Ok(Levels { regions: setting.clients.iter().enumerate().map(region).collect(), caption })
+        Ok(ReadLevels { regions: setting.clients.iter().enumerate().map(region).collect(), caption })
     }
 }

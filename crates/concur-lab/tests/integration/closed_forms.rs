@@ -1,4 +1,4 @@
-//! Without load, what the closed forms say is what the real replicas take.
+//! Without load, the closed forms match the latencies of the real replicas.
 
 use concur::{DecisionMaking, Scenario};
 use concur_core::Rng;
@@ -7,8 +7,8 @@ use concur_sim::latency::{PUBLISHED, Topology};
 use concur_sim::load::{Clients, Cost, Load, run};
 use std::time::Duration;
 
-/// How far both may be apart, as a share.
-const APART_MAX: f64 = 0.02;
+/// The largest allowed relative deviation.
+const DEVIATION_MAX: f64 = 0.02;
 
 /// The regions of a table of round trips, as a scenario with clients in each.
 fn scenario(topology: &Topology) -> Scenario {
@@ -20,30 +20,30 @@ fn scenario(topology: &Topology) -> Scenario {
             text += &format!("[[link]]\nbetween = [\"{from}\", \"{to}\"]\nround_trip = \"{} us\"\n", topology.rtt[a][b].as_micros());
         }
     }
-    Scenario::from_toml(&text).expect("it is sound")
+    Scenario::from_toml(&text).expect("the scenario is valid")
 }
 
-/// What one client at `place` waits for its third write, beside what was predicted.
-fn both(setting: &Setting<'_>, candidate: &Candidate, place: usize, seed: u64) -> (f64, f64) {
+/// The predicted and the measured latency of the third write of one client at `place`.
+fn predicted_and_measured(setting: &Setting<'_>, candidate: &Candidate, place: usize, seed: u64) -> (f64, f64) {
     let plain = load(setting, candidate, &Conditions::of(setting), seed);
     let load = Load { clients: vec![Clients::at(place, 1)], cost: Cost::default(), jitter: Duration::ZERO, answers_max: 3, ..plain };
-    let measured = run(&load).expect("it can be run");
-    let took = measured.answers.last().map_or(f64::NAN, |answer| answer.took.as_secs_f64() * 1e3);
-    (setting.write_ms(candidate, place, &[]), took)
+    let measured = run(&load).expect("the load is valid");
+    let latency_ms = measured.answers.last().map_or(f64::NAN, |answer| answer.took.as_secs_f64() * 1e3);
+    (setting.write_ms(candidate, place, &[]), latency_ms)
 }
 
-fn check(setting: &Setting<'_>, replicas: &[usize], place: usize, rng: &mut Rng, wrong: &mut Vec<String>) {
+fn check(setting: &Setting<'_>, replicas: &[usize], place: usize, rng: &mut Rng, mismatches: &mut Vec<String>) {
     for &strategy in concur::registry() {
         let leader = strategy.traits.has_leader.then(|| rng.below(replicas.len() as u64) as usize);
         let order = if strategy.traits.order == concur_core::Ordering::Total { concur::Order::Total } else { concur::Order::PerKey };
         let candidate = Candidate { strategy: DecisionMaking::from(strategy), replicas: replicas.to_vec(), leader, quorums: None, order };
-        let (predicted, measured) = both(setting, &candidate, place, rng.next_u64());
-        let off = (predicted - measured).abs() / predicted;
-        if off.is_nan() || off > APART_MAX {
+        let (predicted, measured) = predicted_and_measured(setting, &candidate, place, rng.next_u64());
+        let deviation = (predicted - measured).abs() / predicted;
+        if deviation.is_nan() || deviation > DEVIATION_MAX {
             let name = |place: &usize| setting.places.names[*place].as_str();
             let regions: Vec<&str> = replicas.iter().map(name).collect();
             let name = strategy.traits.name;
-            wrong.push(format!(
+            mismatches.push(format!(
                 "{name} in {regions:?} led by {leader:?}, client {}: {predicted:.1} and {measured:.1} ms",
                 setting.places.names[place]
             ));
@@ -53,32 +53,32 @@ fn check(setting: &Setting<'_>, replicas: &[usize], place: usize, rng: &mut Rng,
 
 #[test]
 fn closed_forms_agree_with_the_replicas_on_published_tables() {
-    let (mut rng, mut wrong) = (Rng::new(1), Vec::new());
+    let (mut rng, mut mismatches) = (Rng::new(1), Vec::new());
     for (_, csv) in PUBLISHED {
-        let scenario = scenario(&Topology::parse(csv).expect("it is sound"));
+        let scenario = scenario(&Topology::parse(csv).expect("the table is valid"));
         let setting = Setting::new(&scenario).expect("every round trip is given");
         let all: Vec<usize> = (0..setting.places.names.len()).collect();
-        all.iter().for_each(|place| check(&setting, &all, *place, &mut rng, &mut wrong));
+        all.iter().for_each(|place| check(&setting, &all, *place, &mut rng, &mut mismatches));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[test]
 fn closed_forms_agree_with_the_replicas_on_drawn_placements() {
     const PLACEMENTS: usize = 200;
-    let (mut rng, mut wrong) = (Rng::new(2), Vec::new());
+    let (mut rng, mut mismatches) = (Rng::new(2), Vec::new());
     let tables = [include_str!("../../../concur/regions/aws-2020-19.csv"), include_str!("../../../concur/regions/gcp-2020-20.csv")];
     for csv in tables {
-        let scenario = scenario(&Topology::parse(csv).expect("it is sound"));
+        let scenario = scenario(&Topology::parse(csv).expect("the table is valid"));
         let setting = Setting::new(&scenario).expect("every round trip is given");
-        for drawn in 0..PLACEMENTS / tables.len() {
+        for index in 0..PLACEMENTS / tables.len() {
             let mut regions: Vec<usize> = (0..setting.places.names.len()).collect();
             let mut replicas: Vec<usize> =
-                (0..[3, 5, 7][drawn % 3]).map(|_| regions.swap_remove(rng.below(regions.len() as u64) as usize)).collect();
+                (0..[3, 5, 7][index % 3]).map(|_| regions.swap_remove(rng.below(regions.len() as u64) as usize)).collect();
             replicas.sort_unstable();
             let place = rng.below(setting.places.names.len() as u64) as usize;
-            check(&setting, &replicas, place, &mut rng, &mut wrong);
+            check(&setting, &replicas, place, &mut rng, &mut mismatches);
         }
     }
-    assert!(wrong.is_empty(), "{} wrong, such as\n{}", wrong.len(), wrong[..wrong.len().min(25)].join("\n"));
+    assert!(mismatches.is_empty(), "{} mismatches, such as\n{}", mismatches.len(), mismatches[..mismatches.len().min(25)].join("\n"));
 }

@@ -94,7 +94,7 @@ fn check_loss_sentences(verdict: &[String], system: &System) {
     assert!(needed.is_empty() || verdict[0].starts_with("Losing "));
 }
 
-/// The share of clients whose operations are faster than a quantile is that quantile, by the file's own weights.
+/// Checks that each reported quantile matches the share of clients with faster operations, by the file's own weights.
 fn check_weights(scenario: &Scenario, comparison: &Comparison<'_>) {
     let (trial, total) = (&comparison.best().now[0], scenario.clients.iter().map(|(_, weight)| weight).sum::<f64>());
     let weight_of = |keep: &dyn Fn(&concur_lab::Sample) -> bool| trial.samples.iter().filter(|s| keep(s)).map(|s| s.weight).sum::<f64>();
@@ -139,7 +139,7 @@ fn check(seed: u64) -> bool {
 fn check_seeds(seeds: impl Iterator<Item = u64>) {
     let check = |seed: u64| std::panic::catch_unwind(|| check(seed)).unwrap_or_else(|_| panic!("seed {seed}:\n{}", generate(seed, false)));
     let answered: Vec<bool> = seeds.map(check).collect();
-    assert!(answered.iter().filter(|answered| **answered).count() * 4 > answered.len() * 3, "too many scenarios were refused");
+    assert!(answered.iter().filter(|answered| **answered).count() * 4 > answered.len() * 3, "too many scenarios were rejected");
 }
 
 #[test]

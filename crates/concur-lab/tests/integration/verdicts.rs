@@ -1,4 +1,4 @@
-//! What the verdict says about ordinary scenarios, and what the lab refuses.
+//! The verdicts for ordinary scenarios, and the scenarios that the lab rejects.
 
 use concur::{Order, Scenario, System};
 use concur_lab::{Search, SearchError, SearchResult, add_topology};
@@ -16,7 +16,7 @@ fn search(text: &str) -> SearchResult {
     try_search(&Scenario::from_toml(text).unwrap()).unwrap()
 }
 
-fn refusal(text: &str) -> String {
+fn rejection(text: &str) -> String {
     try_search(&Scenario::from_toml(text).unwrap()).unwrap_err().to_string()
 }
 
@@ -25,7 +25,7 @@ fn write_median_ms(text: &str) -> f64 {
 }
 
 #[test]
-fn two_regions_are_warned_of_first_with_a_third_that_helps() {
+fn two_region_warning_comes_first_and_suggests_a_third() {
     let verdict = search(&format!("{RAFT}clients = {{ eu-central-1 = 2, us-east-1 = 1 }}")).verdict;
     assert!(verdict[0].starts_with("Losing eu-central-1 stops the system") && verdict[0].contains("third region, eu-"), "{verdict:#?}");
     assert!(verdict[1].starts_with("Run Raft in eu-central-1 (2 replicas) and us-east-1, led from eu-central-1."), "{verdict:#?}");
@@ -85,24 +85,24 @@ fn each_namespace_gets_its_own_consensus_within_its_jurisdiction() {
 #[test]
 fn unreachable_goal_gets_the_best_reachable_figure() {
     let with_goal = |ms: &str| format!("{THREE}{RAFT}goals = {{ write_latency = \"{ms} ms\" }}");
-    let text = refusal(&with_goal("10"));
+    let text = rejection(&with_goal("10"));
     let best: u32 = text.split_once("the best reachable is ").unwrap().1.split_once(' ').unwrap().0.parse().unwrap();
     assert!(System::from_toml(&search(&with_goal(&best.to_string())).system_toml).unwrap().validate().unwrap().warnings.is_empty());
-    assert!(refusal(&with_goal(&(best - 1).to_string())).contains("C082"));
-    assert!(refusal(&format!("{THREE}goals = {{ regions_lost = 2 }}")).contains("the best reachable is 1"));
-    assert!(refusal("clients = { ohio = 1 }\nnamespace = [{ name = \"a\", jurisdiction = \"EU\" }]").contains("`eu-central-1`"));
+    assert!(rejection(&with_goal(&(best - 1).to_string())).contains("C082"));
+    assert!(rejection(&format!("{THREE}goals = {{ regions_lost = 2 }}")).contains("the best reachable is 1"));
+    assert!(rejection("clients = { ohio = 1 }\nnamespace = [{ name = \"a\", jurisdiction = \"EU\" }]").contains("`eu-central-1`"));
 }
 
 #[test]
-fn overload_and_oversized_scenarios_are_refused_with_their_limit() {
-    assert!(refusal(&format!("{THREE}{RAFT}workload = {{ rate = 1000000000 }}")).contains("no candidate carries more than about"));
+fn overload_and_oversized_scenarios_are_rejected_with_their_limit() {
+    assert!(rejection(&format!("{THREE}{RAFT}workload = {{ rate = 1000000000 }}")).contains("no candidate carries more than about"));
     let slow = "link = [{ bandwidth = \"1 kbit/s\" }]\nworkload = { clients = 1000000, value_bytes = \"1 MiB\" }";
-    assert!(refusal(&format!("{THREE}{RAFT}{slow}")).contains("no candidate carries more than about"));
+    assert!(rejection(&format!("{THREE}{RAFT}{slow}")).contains("no candidate carries more than about"));
     let clients = |count: usize| concur::regions::all()[..count].iter().map(|region| format!("{} = 1\n", region.id)).collect::<String>();
-    assert!(refusal(&format!("[clients]\n{}", clients(41))).contains("the limit is 40"));
-    assert!(refusal(&format!("[candidates]\nreplicas = 9\n[clients]\n{}", clients(30))).contains("the limit is 400,000"));
-    assert!(refusal("[clients]\n\"a\\u001B[2J\" = 1").contains("C017"));
-    assert!(refusal("[clients]\nvirginia = 1\nfrankfrut = 1").contains("did you mean `frankfurt`?"));
+    assert!(rejection(&format!("[clients]\n{}", clients(41))).contains("the limit is 40"));
+    assert!(rejection(&format!("[candidates]\nreplicas = 9\n[clients]\n{}", clients(30))).contains("the limit is 400,000"));
+    assert!(rejection("[clients]\n\"a\\u001B[2J\" = 1").contains("C017"));
+    assert!(rejection("[clients]\nvirginia = 1\nfrankfrut = 1").contains("did you mean `frankfurt`?"));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn bandwidth_bounds_the_rate_and_adds_to_the_latency() {
     // 100 Mbit/s carry 125 values of 100 kB a second.
     let scenario =
         |rate: u32| format!("{THREE}{RAFT}link = [{{ bandwidth = \"100 Mbit/s\" }}]\nworkload = {{ rate = {rate}, value_bytes = 100000 }}");
-    let text = refusal(&scenario(1_000));
+    let text = rejection(&scenario(1_000));
     let capacity: f64 = text.split_once("more than about ").unwrap().1.split_once(' ').unwrap().0.parse().unwrap();
     assert!((90.0..=260.0).contains(&capacity), "{text}");
     assert!(write_median_ms(&scenario(20)) > write_median_ms(&format!("{THREE}{RAFT}workload = {{ rate = 20 }}")) + 8.0);
@@ -202,5 +202,5 @@ fn percentages_are_shares_beside_weights() {
 fn fatal_loss_is_not_shown_as_a_pause() {
     let scenario = Scenario::from_toml(&format!("{RAFT}clients = {{ ireland = 2, virginia = 1 }}")).unwrap();
     let answer = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().fault().unwrap().answer();
-    assert_eq!(answer, "When ireland is lost, raft stops for as long as that lasts.");
+    assert_eq!(answer, "When ireland is lost, raft stops for the duration of the fault.");
 }

@@ -44,7 +44,7 @@ pub(super) fn read_levels(strategy: Strategy) -> Result<Draft, LessonError> {
     let (mut runs, mut rows, mut stale_levels) = (Vec::new(), Vec::new(), Vec::new());
     for level in Freshness::ALL {
         let mut script = Script::start(&schedule)?;
-        script.say(guarantee(level));
+        script.add_caption(guarantee(level));
         let client = script.act(|run| Ok(run.add_client()))?;
         let old = script.act(|run| run.put(client, 0, 0))?;
         script.wait_for_reply(&old, true)?;
@@ -54,17 +54,17 @@ pub(super) fn read_levels(strategy: Strategy) -> Result<Draft, LessonError> {
         // The levels take different times, and the partition should begin at the same moment in every panel.
         script.pause((WARM_UP + PARTITION_AT).saturating_sub(script.now()))?;
         script.act(|run| run.set_isolated(ISOLATED, true))?;
-        script.say(format!("Every replica holds k0 = {old}. A partition now cuts r{ISOLATED} off from the others."));
+        script.add_caption(format!("Every replica holds k0 = {old}. A partition now cuts r{ISOLATED} off from the others."));
         let new = script.act(|run| run.put(client, 0, 0))?;
         script.wait_for_reply(&new, true)?;
-        script.say(format!("The majority holds k0 = {new}, and r{ISOLATED} still holds {old}."));
+        script.add_caption(format!("The majority holds k0 = {new}, and r{ISOLATED} still holds {old}."));
         script.pause(READ_DELAY)?;
         let (asked_at, read) = (script.now(), script.act(|run| run.get(client, ISOLATED, 0, level))?);
         let first = script.wait_for_reply(&read, false)?;
         let last = script.wait_for_reply(&read, true)?;
         let value = last.result.ok().flatten().ok_or_else(|| script.stalled("a value of the key"))?;
         let age = if value == new { "current" } else { "stale" };
-        script.say(format!("The client reads the {age} value {value} from r{}. {}", last.node, guarantee(level)));
+        script.add_caption(format!("The client reads the {age} value {value} from r{}. {}", last.node, guarantee(level)));
         stale_levels.extend((value != new).then(|| level.to_string()));
         let answer = first.result.err().unwrap_or_else(|| "answered".to_owned());
         let first = format!("{answer} after {}", millis(first.at - asked_at));

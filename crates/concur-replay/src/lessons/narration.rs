@@ -49,7 +49,7 @@ struct Narrator<'a> {
 }
 
 impl<'a> Narrator<'a> {
-    /// A sentence about an observation, if it is news. `rest` begins with that observation.
+    /// A sentence about an observation, unless it repeats an earlier one. `rest` begins with that observation.
     fn describe(&mut self, observation: &'a Observation, rest: &'a [Observation]) -> Option<String> {
         let at = observation.at;
         match &observation.kind {

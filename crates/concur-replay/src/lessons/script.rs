@@ -1,4 +1,4 @@
-//! `Script` is what all lessons share: a small cluster that has warmed up, ways to wait for an event, and the captions.
+//! `Script` is the common base of all lessons: a small cluster that has warmed up, ways to wait for an event, and the captions.
 
 use super::narration::narrate;
 use crate::format::{list, millis};
@@ -95,7 +95,7 @@ pub(super) fn describe_delays(schedule: &Schedule) -> String {
 pub(super) struct Script<'a> {
     schedule: &'a Schedule,
     run: ScriptedRun<'a>,
-    /// Each with the number of observations before it.
+    /// The captions, each with the number of observations before it.
     captions: Vec<(usize, Caption)>,
 }
 
@@ -131,7 +131,7 @@ impl<'a> Script<'a> {
     }
 
     /// Adds a caption at the present moment.
-    pub(super) fn say(&mut self, text: impl Into<String>) {
+    pub(super) fn add_caption(&mut self, text: impl Into<String>) {
         self.captions.push((self.run.observations().len(), Caption { at: self.now(), text: text.into() }));
     }
 

@@ -26,7 +26,7 @@ pub(super) fn measure_write(schedule: &Schedule, node: usize, title: &str) -> Re
     let latency = script.wait_for_reply(&operation, true)?.at - WARM_UP;
     script.wait_for_catch_up(0..schedule.replicas, node)?;
     let applied_everywhere = script.now() - WARM_UP;
-    script.say(format!("Every replica has applied {operation}, {} after the request.", millis(applied_everywhere)));
+    script.add_caption(format!("Every replica has applied {operation}, {} after the request.", millis(applied_everywhere)));
     let run = script.finish(title)?;
     let periodic = periodic_kinds(&run.observations, WARM_UP);
     let during = run.observations.iter().filter(|observation| observation.at >= WARM_UP);
@@ -61,7 +61,7 @@ pub(super) fn failure(strategy: Strategy) -> Result<Draft, LessonError> {
     // Long enough for its first messages to leave, and too short for any answer to return.
     script.pause(schedule.network.one_way[0][1])?;
     script.act(|run| run.crash(victim))?;
-    script.say(format!("r{victim} loses power before any answer reaches it. Nobody tells the others."));
+    script.add_caption(format!("r{victim} loses power before any answer reaches it. The others are not notified."));
     let crashed_at = script.now();
     if has_leader {
         script.wait_for("a new leader", |observation| observation.at > crashed_at && role_of(observation, "leader").is_some())?;
@@ -71,9 +71,9 @@ pub(super) fn failure(strategy: Strategy) -> Result<Draft, LessonError> {
     let survivor = (victim + 1) % schedule.replicas;
     write_until_acknowledged(&mut script, survivor)?;
     let outage = millis(script.now() - crashed_at);
-    script.say(format!("Two of three replicas are enough: this write succeeded {outage} after the crash."));
+    script.add_caption(format!("Two of three replicas are enough: this write succeeded {outage} after the crash."));
     script.pause(ELECTION / 4)?;
-    script.say(format!("r{victim} restarts from its disk."));
+    script.add_caption(format!("r{victim} restarts from its disk."));
     script.act(|run| run.restart(victim))?;
     let restarted_at = script.now();
     script.wait_for_catch_up([victim], survivor)?;
@@ -83,7 +83,7 @@ pub(super) fn failure(strategy: Strategy) -> Result<Draft, LessonError> {
     } else {
         format!("The interrupted write {interrupted} has not been applied, and was never acknowledged.")
     };
-    script.say(format!("r{victim} has caught up, {catch_up} after its restart. {fate}"));
+    script.add_caption(format!("r{victim} has caught up, {catch_up} after its restart. {fate}"));
     let idea = if has_leader {
         "The leader crashes during a write. The followers notice its silence and elect a new leader, which decides the fate of that write."
     } else {
@@ -112,14 +112,14 @@ fn run_election(strategy: Strategy, seed: u64) -> Result<(Draft, usize), LessonE
     let mut script = Script::start(&schedule)?;
     let old = script.leader()?;
     script.act(|run| run.crash(old))?;
-    script.say(format!("The leader r{old} loses power. Each follower waits for a random timeout before it campaigns."));
+    script.add_caption(format!("The leader r{old} loses power. Each follower waits for a random timeout before it campaigns."));
     let elected = script.wait_for("a new leader", |observation| role_of(observation, "leader").is_some_and(|node| node != old))?;
     let winner = role_of(&elected, "leader").expect("a leader was awaited");
     let candidates = script.observations().iter().filter_map(|observation| role_of(observation, "candidate"));
     let candidates: BTreeSet<usize> = candidates.chain([winner]).collect();
     let summary =
         format!("{} campaigned, and r{winner} won {} after the crash.", replicas(candidates.clone()), millis(elected.at - WARM_UP));
-    script.say(summary.clone());
+    script.add_caption(summary.clone());
     let elected_at = script.now();
     for follower in (0..schedule.replicas).filter(|&node| node != old && node != winner) {
         if script.view(follower).is_none_or(|view| view.leader != Some(winner)) {
@@ -130,7 +130,7 @@ fn run_election(strategy: Strategy, seed: u64) -> Result<(Draft, usize), LessonE
             })?;
         }
     }
-    script.say(format!("Every running replica now follows r{winner}."));
+    script.add_caption(format!("Every running replica now follows r{winner}."));
     let introduction = "When several followers time out at nearly the same moment, they compete for the same voters. Any two quorums share a \
                         voter, so each ballot has at most one leader.";
     let name = if candidates.len() > 1 { "a contested election" } else { "an election" };
@@ -153,7 +153,7 @@ pub(super) fn conflict(strategy: Strategy) -> Result<Draft, LessonError> {
     let order: Vec<String> = applied_order(&script, 0).into_iter().filter(|value| operations.contains(value)).collect();
     let summary = format!("The writes take {}.", list(latencies));
     // The simulator's checkers have compared the order on all replicas.
-    script.say(format!("Every replica has applied {}. {summary}", order.join(", then ")));
+    script.add_caption(format!("Every replica has applied {}. {summary}", order.join(", then ")));
     let idea = match strategy.traits.order {
         Ordering::Total => "Each slot of the log holds one value, so the two writes must end up in different slots.",
         Ordering::Partial => {

@@ -1,49 +1,49 @@
-//! What a replica knows about the other members, and how far the group has come.
+//! A replica's knowledge of the other members, and of the group's recent progress.
 
 use concur_core::{Frontier, Time};
 
-/// What a replica knows about another member.
+/// A replica's knowledge of another member.
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
-    /// What the member last told that it has applied.
+    /// The member's last reported applied frontier.
     pub(crate) executed: Option<Frontier>,
-    /// What of that it holds durably.
+    /// The member's last reported durable frontier.
     pub(crate) stored: Option<Frontier>,
-    /// The incarnation of its disk; 0 until it tells.
+    /// The incarnation of its disk; 0 until reported.
     pub(crate) incarnation: u64,
-    /// When its last message came.
-    pub(crate) heard_at: Time,
-    /// The connection to it broke after that.
+    /// When its last message arrived.
+    pub(crate) last_contact: Time,
+    /// The connection broke after its last message.
     pub(crate) down: bool,
-    /// It told last that nobody may rely on its state.
-    pub(crate) vouches_for_nothing: bool,
-    /// The next time at which it may be told this replica's progress.
-    pub(crate) tell_at: Time,
-    /// The highest feature level that its program is known to support.
+    /// It last reported that its state is not durable or not verified.
+    pub(crate) has_no_durable_state: bool,
+    /// The earliest time at which it may be sent another direct progress report.
+    pub(crate) next_report_at: Time,
+    /// The highest feature level that its release is known to support.
     pub(crate) level: u32,
 }
 
 impl Peer {
-    /// A member about which nothing is known. Its silence counts from now.
-    pub(crate) fn met(now: Time) -> Self {
-        Self { heard_at: now, ..Self::default() }
+    /// Creates the record of a member that has not reported yet. Its silence counts from `now`.
+    pub(crate) fn new(now: Time) -> Self {
+        Self { last_contact: now, ..Self::default() }
     }
 }
 
-/// How far the group had come one or two election timeouts ago.
+/// The group's applied count, sampled at the last two election timeouts.
 #[derive(Debug)]
-pub(crate) struct Lately {
-    pub(crate) since: Time,
-    pub(crate) last: u64,
-    pub(crate) before: u64,
+pub(crate) struct RecentProgress {
+    pub(crate) sampled_at: Time,
+    pub(crate) latest_count: u64,
+    pub(crate) previous_count: u64,
 }
 
-impl Lately {
-    /// Nothing is known yet.
-    pub(crate) fn new(since: Time) -> Self {
-        Self { since, last: u64::MAX, before: u64::MAX }
+impl RecentProgress {
+    /// Creates a record without samples.
+    pub(crate) fn new(sampled_at: Time) -> Self {
+        Self { sampled_at, latest_count: u64::MAX, previous_count: u64::MAX }
     }
 }
 
-/// In a partial order, an absent voter that lags by more is not waited for: it will install a snapshot.
+/// In a partial order, truncation does not wait for an absent voter that lags by more than this: it will install a snapshot.
 pub(crate) const LAG_INSTANCES_MAX: u64 = 16_384;

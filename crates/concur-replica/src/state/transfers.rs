@@ -1,19 +1,19 @@
-//! Snapshots on their way, in both directions.
+//! The state of incoming and outgoing snapshot transfers.
 
 use crate::api::ViewPart;
-use crate::state::image::{Image, MACHINE_PREFIX};
+use crate::state::stored_state::{MACHINE_PREFIX, ReplicaMetadata};
 use bytes::Bytes;
 use concur_core::{Corrupt, EncodedEntries, Frontier, Loader, Mark, ReplicaId, StateMachine, Time};
 use concur_network::EncodedChunk;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Snapshots on their way, in both directions.
+/// All snapshot transfers of a replica.
 pub(crate) struct Transfers<M> {
     /// The views that are being sent, by peer.
-    pub(crate) sending: BTreeMap<ReplicaId, View>,
-    pub(crate) fetching: Option<Fetching<M>>,
-    /// The driver has enough to write: no further chunk is wanted yet.
-    pub(crate) held: bool,
+    pub(crate) sending: BTreeMap<ReplicaId, OutgoingSnapshot>,
+    pub(crate) fetching: Option<IncomingSnapshot<M>>,
+    /// Backpressure from the driver: request no further chunk for now.
+    pub(crate) fetch_paused: bool,
     /// The position of a snapshot that was installed here and is not durable yet.
     pub(crate) installing: Option<Mark<Bytes>>,
     pub(crate) loader: fn(&M) -> Box<dyn Loader<M>>,
@@ -21,84 +21,84 @@ pub(crate) struct Transfers<M> {
 
 impl<M: StateMachine> Default for Transfers<M> {
     fn default() -> Self {
-        Self { sending: BTreeMap::new(), fetching: None, held: false, installing: None, loader: M::loader }
+        Self { sending: BTreeMap::new(), fetching: None, fetch_paused: false, installing: None, loader: M::loader }
     }
 }
 
-/// A snapshot on its way to a peer.
+/// A snapshot that is being sent to a peer from an engine view.
 #[derive(Debug)]
-pub(crate) struct View {
+pub(crate) struct OutgoingSnapshot {
     pub(crate) transfer: u64,
-    /// What the snapshot covers at least. The entries after it are not truncated until the peer holds this much.
+    /// A frontier that the snapshot covers. Later entries are not truncated until the peer has stored this frontier.
     pub(crate) frontier: Frontier,
     pub(crate) opened_at: Time,
     pub(crate) used_at: Time,
     /// When the first chunk was sent.
-    pub(crate) begun_at: Option<Time>,
-    /// The chunk that the peer asked for last: it has those before.
-    pub(crate) chunk: u64,
-    /// The chunk that is sent next.
-    pub(crate) sent: u64,
-    /// How many chunks may be on their way.
-    pub(crate) ahead: u64,
-    /// What was read, from `chunk` on.
+    pub(crate) first_sent_at: Option<Time>,
+    /// The chunk that the peer last requested, which acknowledges all earlier chunks.
+    pub(crate) requested_chunk: u64,
+    /// The next chunk to send.
+    pub(crate) next_chunk: u64,
+    /// The number of chunks that may be in flight.
+    pub(crate) window: u64,
+    /// The parts read so far, starting at `requested_chunk`.
     pub(crate) parts: VecDeque<ViewPart>,
     /// Whether a part is being read.
-    pub(crate) reads: bool,
+    pub(crate) is_reading: bool,
     /// Whether the last part was read.
-    pub(crate) whole: bool,
-    /// The number, in the window for followers, from which entries are kept for the peer.
-    pub(crate) fed_from: u64,
-    /// How many bytes had been applied when the view was opened.
-    pub(crate) passed_bytes: u64,
+    pub(crate) is_fully_read: bool,
+    /// The feed number from which entries are retained for the peer.
+    pub(crate) feed_start: u64,
+    /// The total of applied bytes when the view was opened.
+    pub(crate) applied_bytes: u64,
 }
 
-/// A snapshot on its way here.
-pub(crate) struct Fetching<M> {
+/// A snapshot that is being received.
+pub(crate) struct IncomingSnapshot<M> {
     pub(crate) from: ReplicaId,
-    /// 0 until the first chunk names it.
+    /// The transfer id; 0 until the first chunk arrives.
     pub(crate) transfer: u64,
-    pub(crate) chunk: u64,
-    /// Chunks that came before this one.
-    pub(crate) early: BTreeMap<u64, EncodedChunk>,
-    /// What came of it.
-    pub(crate) loaded: Option<Loaded<M>>,
-    pub(crate) ask_at: Time,
-    /// How many times the present chunk was requested.
-    pub(crate) asked: u32,
-    /// How many times the transfer began.
-    pub(crate) begun: u32,
+    pub(crate) next_chunk: u64,
+    /// Chunks that arrived out of order.
+    pub(crate) out_of_order: BTreeMap<u64, EncodedChunk>,
+    /// The state built from the chunks so far.
+    pub(crate) loaded: Option<StagedState<M>>,
+    pub(crate) request_at: Time,
+    /// The number of requests for the current chunk.
+    pub(crate) requests: u32,
+    /// The number of times that the transfer was started.
+    pub(crate) attempts: u32,
 }
 
-impl<M> Fetching<M> {
-    pub(crate) fn new(from: ReplicaId, ask_at: Time) -> Self {
-        Self { from, transfer: 0, chunk: 0, early: BTreeMap::new(), loaded: None, ask_at, asked: 0, begun: 1 }
+impl<M> IncomingSnapshot<M> {
+    pub(crate) fn new(from: ReplicaId, request_at: Time) -> Self {
+        Self { from, transfer: 0, next_chunk: 0, out_of_order: BTreeMap::new(), loaded: None, request_at, requests: 0, attempts: 1 }
     }
 
-    pub(crate) fn begin_again(&mut self, ask_at: Time) {
-        *self = Self { begun: self.begun + 1, ..Self::new(self.from, ask_at) };
+    pub(crate) fn restart(&mut self, ask_at: Time) {
+        *self = Self { attempts: self.attempts + 1, ..Self::new(self.from, ask_at) };
     }
 }
 
-/// The state that a snapshot's chunks make.
-pub(crate) struct Loaded<M> {
-    pub(crate) image: Image,
+/// The state that is being built from a snapshot's chunks.
+pub(crate) struct StagedState<M> {
+    pub(crate) metadata: ReplicaMetadata,
     pub(crate) machine: Box<dyn Loader<M>>,
-    /// How many entries came.
+    /// The number of entries received.
     pub(crate) entries: usize,
 }
 
-impl<M> Loaded<M> {
+impl<M> StagedState<M> {
     pub(crate) fn new(machine: Box<dyn Loader<M>>) -> Self {
-        Self { image: Image::default(), machine, entries: 0 }
+        Self { metadata: ReplicaMetadata::default(), machine, entries: 0 }
     }
 
-    /// Takes in the next chunk.
+    /// Adds the next chunk.
     pub(crate) fn add(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
         self.entries += entries.len();
         match entries.strip_prefix(MACHINE_PREFIX) {
             Some(entries) => self.machine.add_encoded(entries),
-            None => self.machine.add(self.image.take(entries.to_vec())?),
+            None => self.machine.add(self.metadata.extract(entries.to_vec())?),
         }
     }
 }
@@ -109,32 +109,32 @@ impl<M> Transfers<M> {
     }
 
     pub(crate) fn wake_at(&self) -> Option<Time> {
-        self.fetching.as_ref().filter(|_| !self.held).map(|fetching| fetching.ask_at)
+        self.fetching.as_ref().filter(|_| !self.fetch_paused).map(|incoming| incoming.request_at)
     }
 }
 
 impl<M> Transfers<M> {
-    /// A peer told what it holds durably. Once that covers the view that it was sent, the view is closed.
-    pub(crate) fn arrived(&mut self, peer: ReplicaId, stored: &Frontier) {
+    /// Closes a peer's view once its reported durable frontier covers the view.
+    pub(crate) fn close_if_stored(&mut self, peer: ReplicaId, stored: &Frontier) {
         if self.sending.get(&peer).is_some_and(|view| stored.covers(&view.frontier)) {
             self.sending.remove(&peer);
         }
     }
 
-    /// Lowers `floor` while snapshots are on their way. A peer that has installed one goes on from there, and must find the entries after
-    /// it. Views that no peer asks for are closed, so they do not hold truncation back for long.
-    pub(crate) fn hold(&self, floor: &mut Frontier) {
+    /// Lowers `floor` to the frontiers of outgoing snapshots, because a peer needs the entries after the snapshot that it installs. Idle
+    /// views are closed, so they do not block truncation for long.
+    pub(crate) fn limit_floor(&self, floor: &mut Frontier) {
         let epoch = floor.epoch;
-        self.sending.values().filter(|view| view.frontier.epoch == epoch).for_each(|view| floor.keep_prefix(&view.frontier));
+        self.sending.values().filter(|view| view.frontier.epoch == epoch).for_each(|view| floor.intersect_prefix(&view.frontier));
     }
 
-    /// The number from which the window must be kept for peers with a snapshot on its way.
-    pub(crate) fn held_from(&self) -> Option<u64> {
-        self.sending.values().map(|view| view.fed_from).min()
+    /// The feed number from which entries must be retained for peers that are receiving a snapshot.
+    pub(crate) fn retained_feed_start(&self) -> Option<u64> {
+        self.sending.values().map(|view| view.feed_start).min()
     }
 
-    /// Another epoch began. Its protocol must not hear of a snapshot that was installed in the old one.
-    pub(crate) fn enter(&mut self) {
+    /// Drops a pending install notification at an epoch change. The new protocol must not be notified of a snapshot from the old epoch.
+    pub(crate) fn reset_for_epoch(&mut self) {
         self.installing = None;
     }
 }

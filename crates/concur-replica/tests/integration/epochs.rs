@@ -1,7 +1,7 @@
-//! The members and the strategy of a group change while commands are applied.
+//! Membership and strategy changes while commands are being applied.
 
-use crate::pump::{ELECTION, Pump, Setup};
-use crate::tally::sum_of;
+use crate::sum_machine::decode_sum;
+use crate::test_cluster::{ELECTION, Setup, TestCluster};
 use concur_core::{Epoch, Frontier, ReplicaId, Rng};
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome, Role};
 use concur_replica::{Consistency, Request};
@@ -12,22 +12,22 @@ fn setups(replicas: usize) -> impl Iterator<Item = Setup> {
     concur_decision::registry().iter().map(move |&strategy| Setup::new(strategy, replicas))
 }
 
-fn ready(setup: Setup) -> Pump {
-    let mut pump = Pump::new(setup);
-    let token = pump.command(0, None, &[255, 0]);
-    pump.ok(token);
-    pump
+fn ready_cluster(setup: Setup) -> TestCluster {
+    let mut cluster = TestCluster::new(setup);
+    let token = cluster.command(0, None, &[255, 0]);
+    cluster.await_ok(token);
+    cluster
 }
 
-fn done(outcome: Outcome) -> Configuration {
+fn expect_done(outcome: Outcome) -> Configuration {
     match outcome {
         Outcome::Done(configuration) => configuration,
-        Outcome::Refused(error) => panic!("refused: {error}"),
+        Outcome::Refused(error) => panic!("rejected: {error}"),
     }
 }
 
-fn configuration(pump: &Pump, index: usize) -> Arc<Configuration> {
-    pump.replica(index).status().configuration
+fn configuration(cluster: &TestCluster, index: usize) -> Arc<Configuration> {
+    cluster.replica(index).status().configuration
 }
 
 fn newcomer(name: &str) -> Newcomer {
@@ -35,182 +35,184 @@ fn newcomer(name: &str) -> Newcomer {
 }
 
 /// A change that keeps every member.
-fn elsewhere(id: u8) -> Change {
+fn address_change(id: u8) -> Change {
     Change::Move { id: ReplicaId(id), peer: format!("n{id}:77"), client: String::new() }
 }
 
 /// Adds an observer.
-fn observer(pump: &mut Pump, name: &str, votes: bool) -> usize {
-    let next = done(pump.change(0, Change::Add { newcomer: newcomer(name), votes }));
-    let index = pump.join(Arc::new(next));
-    pump.until("the newcomer holds the state", |pump| pump.replica(index).status().role != "joining");
+fn add_observer(cluster: &mut TestCluster, name: &str, votes: bool) -> usize {
+    let next = expect_done(cluster.change(0, Change::Add { newcomer: newcomer(name), votes }));
+    let index = cluster.join(Arc::new(next));
+    cluster.run_until("the new member has the state", |cluster| cluster.replica(index).status().role != "joining");
     index
 }
 
 #[test]
-fn strategy_switches_under_load_from_each_to_each() {
+fn every_strategy_switch_succeeds_under_load() {
     for setup in setups(3) {
         let first = setup.strategy.traits.name;
-        let mut pump = ready(setup);
+        let mut cluster = ready_cluster(setup);
         for (at, other) in concur_decision::registry().iter().map(|strategy| strategy.traits.name).filter(|&name| name != first).enumerate()
         {
-            for (asked, name) in [(at % 3, other), ((at + 1) % 3, first)] {
-                let tokens: Vec<_> = (0..30).map(|n| pump.command(n % 3, None, &[1, 1])).collect();
-                let next = done(pump.change(asked, Change::Switch { strategy: name.into() }));
+            for (target, name) in [(at % 3, other), ((at + 1) % 3, first)] {
+                let tokens: Vec<_> = (0..30).map(|n| cluster.command(n % 3, None, &[1, 1])).collect();
+                let next = expect_done(cluster.change(target, Change::Switch { strategy: name.into() }));
                 assert_eq!(next.strategy, name);
                 for token in tokens {
-                    pump.ok(token);
+                    cluster.await_ok(token);
                 }
             }
         }
-        pump.converge();
-        assert_eq!(pump.count(0, 1), 60 * (concur_decision::registry().len() as u64 - 1));
-        assert_eq!(configuration(&pump, 2).epoch, Epoch(2 * (concur_decision::registry().len() as u64 - 1)));
+        cluster.converge();
+        assert_eq!(cluster.count(0, 1), 60 * (concur_decision::registry().len() as u64 - 1));
+        assert_eq!(configuration(&cluster, 2).epoch, Epoch(2 * (concur_decision::registry().len() as u64 - 1)));
     }
 }
 
 #[test]
 fn observer_follows_serves_reads_and_forwards_writes() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        let index = observer(&mut pump, "n4", false);
-        assert_eq!(pump.replica(index).status().role, "observer");
-        let token = pump.command(index, None, &[7, 3]);
-        assert_eq!(sum_of(&pump.ok(token).body), 3);
-        let token = pump.command(1, None, &[7, 4]);
-        pump.ok(token);
-        let token = pump.strong(index, 7);
-        assert_eq!(sum_of(&pump.ok(token).body), 7);
-        pump.crash(index);
-        pump.start(index);
-        let token = pump.strong(index, 7);
-        assert_eq!(sum_of(&pump.ok(token).body), 7);
-        pump.converge();
+        let mut cluster = ready_cluster(setup);
+        let index = add_observer(&mut cluster, "n4", false);
+        assert_eq!(cluster.replica(index).status().role, "observer");
+        let token = cluster.command(index, None, &[7, 3]);
+        assert_eq!(decode_sum(&cluster.await_ok(token).body), 3);
+        let token = cluster.command(1, None, &[7, 4]);
+        cluster.await_ok(token);
+        let token = cluster.strong_read(index, 7);
+        assert_eq!(decode_sum(&cluster.await_ok(token).body), 7);
+        cluster.crash(index);
+        cluster.start(index);
+        let token = cluster.strong_read(index, 7);
+        assert_eq!(decode_sum(&cluster.await_ok(token).body), 7);
+        cluster.converge();
     }
 }
 
 #[test]
-fn learner_tells_at_once_that_it_has_caught_up() {
-    let mut pump = ready(setups(3).next().unwrap());
-    let index = observer(&mut pump, "n4", false);
-    pump.isolate(index);
+fn learner_reports_catch_up_immediately() {
+    let mut cluster = ready_cluster(setups(3).next().unwrap());
+    let index = add_observer(&mut cluster, "n4", false);
+    cluster.isolate(index);
     for _ in 0..300 {
-        let token = pump.command(0, None, &[7, 1]);
-        pump.ok(token);
+        let token = cluster.command(0, None, &[7, 1]);
+        cluster.await_ok(token);
     }
-    pump.mend();
-    pump.until("it has caught up", |pump| pump.count(index, 7) == 300);
-    pump.run(ELECTION / 100);
-    assert_eq!(pump.replica(0).status().peers.last().unwrap().1.lag, Some(0));
+    cluster.heal();
+    cluster.run_until("the learner has caught up", |cluster| cluster.count(index, 7) == 300);
+    cluster.run(ELECTION / 100);
+    assert_eq!(cluster.replica(0).status().peers.last().unwrap().1.lag, Some(0));
 }
 
 #[test]
 fn new_member_is_promoted_and_all_others_may_leave() {
     for setup in setups(1) {
-        let mut pump = ready(setup);
+        let mut cluster = ready_cluster(setup);
         for name in ["n2", "n3"] {
-            let index = observer(&mut pump, name, true);
-            pump.until("it votes", |pump| pump.replica(index).status().role == "voter");
+            let index = add_observer(&mut cluster, name, true);
+            cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
         }
-        let token = pump.command(2, None, &[5, 1]);
-        pump.ok(token);
-        let next = done(pump.change(1, Change::Remove { id: ReplicaId(0) }));
+        let token = cluster.command(2, None, &[5, 1]);
+        cluster.await_ok(token);
+        let next = expect_done(cluster.change(1, Change::Remove { id: ReplicaId(0) }));
         assert_eq!(next.voters(), [ReplicaId(1), ReplicaId(2)].into_iter().collect());
-        let token = pump.command(1, None, &[5, 1]);
-        pump.ok(token);
-        pump.until("it is removed", |pump| pump.replica(0).status().role == "removed");
-        let token = pump.strong(2, 5);
-        assert_eq!(sum_of(&pump.ok(token).body), 2);
-        done(pump.change(1, Change::Remove { id: ReplicaId(2) }));
-        let token = pump.command(1, None, &[5, 1]);
-        assert_eq!(sum_of(&pump.ok(token).body), 3);
-        assert_eq!(pump.change(1, Change::Remove { id: ReplicaId(1) }), Outcome::Refused(ChangeError::LastVoter { name: "n2".into() }));
+        let token = cluster.command(1, None, &[5, 1]);
+        cluster.await_ok(token);
+        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == "removed");
+        let token = cluster.strong_read(2, 5);
+        assert_eq!(decode_sum(&cluster.await_ok(token).body), 2);
+        expect_done(cluster.change(1, Change::Remove { id: ReplicaId(2) }));
+        let token = cluster.command(1, None, &[5, 1]);
+        assert_eq!(decode_sum(&cluster.await_ok(token).body), 3);
+        assert_eq!(cluster.change(1, Change::Remove { id: ReplicaId(1) }), Outcome::Refused(ChangeError::LastVoter { name: "n2".into() }));
     }
 }
 
 #[test]
-fn learner_gets_its_vote_under_constant_load() {
+fn learner_is_promoted_under_constant_load() {
     for setup in setups(3) {
         let name = setup.strategy.traits.name;
-        let mut pump = ready(Setup { close_instances_max: 0, ..setup });
-        // In an idle group every member hears how far the others are.
-        pump.run(Duration::from_secs(1));
-        let next = done(pump.change(0, Change::Add { newcomer: newcomer("n4"), votes: true }));
-        let index = pump.join(Arc::new(next));
+        let mut cluster = ready_cluster(Setup { caught_up_lag_max: 0, ..setup });
+        // While the group is idle, every member learns the others' progress.
+        cluster.run(Duration::from_secs(1));
+        let next = expect_done(cluster.change(0, Change::Add { newcomer: newcomer("n4"), votes: true }));
+        let index = cluster.join(Arc::new(next));
         let mut tokens = Vec::new();
-        while pump.replica(index).status().role != "voter" {
-            assert!(tokens.len() < 3000, "{name}: it has no vote after {:?}", Duration::from_millis(5) * 3000);
-            tokens.push(pump.command(tokens.len() % 3, None, &[1, 1]));
-            pump.run(Duration::from_millis(5));
+        while cluster.replica(index).status().role != "voter" {
+            assert!(tokens.len() < 3000, "{name}: the learner is not promoted after {:?}", Duration::from_millis(5) * 3000);
+            tokens.push(cluster.command(tokens.len() % 3, None, &[1, 1]));
+            cluster.run(Duration::from_millis(5));
         }
-        tokens.into_iter().for_each(|token| drop(pump.ok(token)));
+        tokens.into_iter().for_each(|token| drop(cluster.await_ok(token)));
     }
 }
 
 #[test]
 fn removed_member_forwards_commands() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        done(pump.change(1, Change::Remove { id: ReplicaId(0) }));
-        pump.until("it is removed", |pump| pump.replica(0).status().role == "removed");
-        let token = pump.command(0, None, &[5, 1]);
-        pump.ok(token);
+        let mut cluster = ready_cluster(setup);
+        expect_done(cluster.change(1, Change::Remove { id: ReplicaId(0) }));
+        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == "removed");
+        let token = cluster.command(0, None, &[5, 1]);
+        cluster.await_ok(token);
     }
 }
 
-/// If it were promoted for what its lost disk held, it could never vote. It is promoted with its new disk once that holds the state.
+/// An observer promoted with its lost disk's incarnation could never vote. It is promoted with its new disk, once that has the state.
 #[test]
 fn observer_with_a_new_disk_is_promoted_only_with_state() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        let index = observer(&mut pump, "n4", false);
+        let mut cluster = ready_cluster(setup);
+        let index = add_observer(&mut cluster, "n4", false);
         let id = ReplicaId(index as u8);
-        pump.until("all know that it is close", |pump| (0..3).all(|n| pump.replica(n).status().peers.iter().any(|peer| peer.0 == id)));
-        let now = configuration(&pump, 0);
-        pump.cut.extend((0..3).map(|from| (from, index)));
-        pump.lose_disk(index, now);
-        pump.run(ELECTION);
+        cluster.run_until("all voters know the observer's progress", |cluster| {
+            (0..3).all(|n| cluster.replica(n).status().peers.iter().any(|peer| peer.0 == id))
+        });
+        let now = configuration(&cluster, 0);
+        cluster.cut_links.extend((0..3).map(|from| (from, index)));
+        cluster.lose_disk(index, now);
+        cluster.run(ELECTION);
         let promote = Change::Promote { id, incarnation: 0 };
-        for asked in 0..3 {
-            let refused = pump.change(asked, promote.clone());
+        for target in 0..3 {
+            let refused = cluster.change(target, promote.clone());
             assert!(matches!(refused, Outcome::Refused(ChangeError::Behind { .. })), "{refused:?}");
         }
-        pump.cut.clear();
-        pump.until("it holds the state again", |pump| pump.replica(index).status().role == "observer");
-        pump.run(ELECTION);
-        let next = done(pump.change(0, promote));
-        assert!(next.may_vote(id, pump.replica(index).settings().incarnation));
-        pump.until("it votes", |pump| pump.replica(index).status().role == "voter");
-        pump.converge();
+        cluster.cut_links.clear();
+        cluster.run_until("the observer has the state again", |cluster| cluster.replica(index).status().role == "observer");
+        cluster.run(ELECTION);
+        let next = expect_done(cluster.change(0, promote));
+        assert!(next.may_vote(id, cluster.replica(index).settings().incarnation));
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+        cluster.converge();
     }
 }
 
-/// A member's promises stand in its log. If its state is gone or was restored from a backup, it must not start to vote as if it had
-/// promised nothing.
+/// A member's promises are in its log. If its state is missing or was restored from a backup, it must not vote as if it had promised
+/// nothing.
 #[test]
 fn member_whose_engine_was_lost_or_restored_does_not_start() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        let index = observer(&mut pump, "n4", false);
-        let before = pump.nodes[index].image.clone();
+        let mut cluster = ready_cluster(setup);
+        let index = add_observer(&mut cluster, "n4", false);
+        let before = cluster.nodes[index].stored_state.clone();
         let id = ReplicaId(index as u8);
-        let incarnation = pump.replica(index).settings().incarnation;
-        done(pump.change(0, Change::Promote { id, incarnation }));
-        pump.until("it votes", |pump| pump.replica(index).status().role == "voter");
-        let token = pump.command(index, None, &[7, 1]);
-        pump.ok(token);
-        pump.converge();
-        pump.crash(index);
-        assert!(!pump.nodes[index].records.is_empty());
-        let whole = std::mem::take(&mut pump.nodes[index].image);
-        let error = pump.try_start(index).expect_err("its state is gone");
-        assert!(error.to_string().contains("the applied state is gone"), "{error}");
-        pump.nodes[index].image = before;
-        let error = pump.try_start(index).expect_err("its state is an old one");
+        let incarnation = cluster.replica(index).settings().incarnation;
+        expect_done(cluster.change(0, Change::Promote { id, incarnation }));
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+        let token = cluster.command(index, None, &[7, 1]);
+        cluster.await_ok(token);
+        cluster.converge();
+        cluster.crash(index);
+        assert!(!cluster.nodes[index].records.is_empty());
+        let intact = std::mem::take(&mut cluster.nodes[index].stored_state);
+        let error = cluster.try_start(index).expect_err("its state is missing");
+        assert!(error.to_string().contains("the applied state is missing"), "{error}");
+        cluster.nodes[index].stored_state = before;
+        let error = cluster.try_start(index).expect_err("its state is stale");
         assert!(error.to_string().contains("a later epoch than the applied state"), "{error}");
-        pump.nodes[index].image = whole;
-        pump.start(index);
-        pump.converge();
+        cluster.nodes[index].stored_state = intact;
+        cluster.start(index);
+        cluster.converge();
     }
 }
 
@@ -218,21 +220,21 @@ fn member_whose_engine_was_lost_or_restored_does_not_start() {
 fn voter_that_missed_the_epoch_change_catches_up() {
     for setup in setups(3) {
         for feed in [true, false] {
-            let mut pump = ready(setup.clone());
-            pump.converge();
-            pump.isolate(2);
+            let mut cluster = ready_cluster(setup.clone());
+            cluster.converge();
+            cluster.isolate(2);
             let writes = if feed { 3 } else { 40_000 };
             for n in 0..writes {
-                let token = pump.command(0, None, &[(n % 7) as u8, 1]);
+                let token = cluster.command(0, None, &[(n % 7) as u8, 1]);
                 if n % 500 == 0 {
-                    pump.ok(token);
+                    cluster.await_ok(token);
                 }
             }
-            let asked = pump.command(0, None, &[9, 1]);
-            pump.ok(asked);
-            done(pump.change(0, elsewhere(2)));
-            pump.converge();
-            assert_eq!(configuration(&pump, 2).epoch, Epoch(1));
+            let target = cluster.command(0, None, &[9, 1]);
+            cluster.await_ok(target);
+            expect_done(cluster.change(0, address_change(2)));
+            cluster.converge();
+            assert_eq!(configuration(&cluster, 2).epoch, Epoch(1));
         }
     }
 }
@@ -240,187 +242,192 @@ fn voter_that_missed_the_epoch_change_catches_up() {
 #[test]
 fn lost_disk_does_not_vote_until_its_member_is_rebuilt() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        // The reconfiguration entry names the incarnations that were seen.
-        done(pump.change(0, elsewhere(1)));
-        pump.converge();
-        let current = configuration(&pump, 0);
+        let mut cluster = ready_cluster(setup);
+        // The reconfiguration entry records the reported incarnations.
+        expect_done(cluster.change(0, address_change(1)));
+        cluster.converge();
+        let current = configuration(&cluster, 0);
         assert!(current.members.iter().all(|member| member.incarnation != 0), "{current:?}");
-        pump.lose_disk(2, current);
-        pump.until("it holds the state", |pump| pump.count(2, 255) == 1);
-        assert_ne!(pump.replica(2).status().role, "voter");
-        done(pump.change(0, Change::Rebuild { id: ReplicaId(2) }));
-        pump.until("it votes", |pump| pump.replica(2).status().role == "voter");
-        let token = pump.command(2, None, &[5, 1]);
-        pump.ok(token);
-        pump.converge();
+        cluster.lose_disk(2, current);
+        cluster.run_until("the member has the state", |cluster| cluster.count(2, 255) == 1);
+        assert_ne!(cluster.replica(2).status().role, "voter");
+        expect_done(cluster.change(0, Change::Rebuild { id: ReplicaId(2) }));
+        cluster.run_until("the member votes", |cluster| cluster.replica(2).status().role == "voter");
+        let token = cluster.command(2, None, &[5, 1]);
+        cluster.await_ok(token);
+        cluster.converge();
     }
 }
 
 #[test]
 fn observer_follows_new_members_after_all_old_ones_left() {
     for setup in setups(1) {
-        let mut pump = ready(setup);
-        let away = observer(&mut pump, "n2", false);
-        pump.isolate(away);
+        let mut cluster = ready_cluster(setup);
+        let away = add_observer(&mut cluster, "n2", false);
+        cluster.isolate(away);
         for name in ["n3", "n4"] {
-            let index = observer(&mut pump, name, true);
-            pump.until("it votes", |pump| pump.replica(index).status().role == "voter");
+            let index = add_observer(&mut cluster, name, true);
+            cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
         }
-        pump.until("the one newcomer has heard that the other holds its state", |pump| {
-            let status = pump.replica(2).status();
+        cluster.run_until("one new member knows that the other has stored its state", |cluster| {
+            let status = cluster.replica(2).status();
             status.peers.iter().any(|(id, peer)| *id == ReplicaId(3) && peer.stored.epoch == status.executed.epoch)
         });
-        let next = done(pump.change(2, Change::Remove { id: ReplicaId(0) }));
-        pump.until("it is removed", |pump| pump.replica(0).status().role == "removed");
-        let token = pump.command(2, None, &[5, 1]);
-        pump.ok(token);
-        pump.mend();
-        pump.crash(0);
-        pump.until("it follows", |pump| configuration(pump, away).epoch == next.epoch && pump.count(away, 5) == 1);
+        let next = expect_done(cluster.change(2, Change::Remove { id: ReplicaId(0) }));
+        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == "removed");
+        let token = cluster.command(2, None, &[5, 1]);
+        cluster.await_ok(token);
+        cluster.heal();
+        cluster.crash(0);
+        cluster
+            .run_until("the observer follows", |cluster| configuration(cluster, away).epoch == next.epoch && cluster.count(away, 5) == 1);
     }
 }
 
 #[test]
-fn slow_snapshot_is_begun_once_despite_repeated_requests() {
+fn slow_snapshot_starts_once_despite_repeated_requests() {
     for setup in setups(1) {
-        let mut pump = ready(setup);
-        let next = done(pump.change(0, Change::Add { newcomer: newcomer("n2"), votes: true }));
-        pump.nodes[0].holds_views = true;
-        let index = pump.join(Arc::new(next));
-        pump.run(Duration::from_secs(5));
-        assert_eq!((pump.nodes[0].left.len(), pump.replica(index).holds_state()), (1, false));
-        let token = pump.command(0, None, &[5, 1]);
-        pump.ok(token);
-        pump.nodes[0].holds_views = false;
-        pump.settle(0);
-        pump.until("it votes", |pump| pump.replica(index).status().role == "voter" && pump.count(index, 5) == 1);
-        assert_eq!(pump.nodes[0].left.len(), 1);
+        let mut cluster = ready_cluster(setup);
+        let next = expect_done(cluster.change(0, Change::Add { newcomer: newcomer("n2"), votes: true }));
+        cluster.nodes[0].views_paused = true;
+        let index = cluster.join(Arc::new(next));
+        cluster.run(Duration::from_secs(5));
+        assert_eq!((cluster.nodes[0].open_views.len(), cluster.replica(index).has_state()), (1, false));
+        let token = cluster.command(0, None, &[5, 1]);
+        cluster.await_ok(token);
+        cluster.nodes[0].views_paused = false;
+        cluster.settle(0);
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter" && cluster.count(index, 5) == 1);
+        assert_eq!(cluster.nodes[0].open_views.len(), 1);
     }
 }
 
 #[test]
-fn snapshot_that_holds_back_too_much_is_begun_again() {
+fn snapshot_transfer_restarts_at_the_retention_limit() {
     for setup in setups(1) {
-        let mut pump = ready(Setup { transfer_held_bytes_max: 400, ..setup });
-        let next = done(pump.change(0, Change::Add { newcomer: newcomer("n2"), votes: true }));
-        pump.nodes[0].holds_views = true;
-        let index = pump.join(Arc::new(next));
-        pump.until("a view is opened", |pump| !pump.nodes[0].left.is_empty());
-        let first = *pump.nodes[0].left.keys().next().expect("one is open");
-        assert!(pump.replica(0).needs_view(first));
+        let mut cluster = ready_cluster(Setup { transfer_retained_bytes_max: 400, ..setup });
+        let next = expect_done(cluster.change(0, Change::Add { newcomer: newcomer("n2"), votes: true }));
+        cluster.nodes[0].views_paused = true;
+        let index = cluster.join(Arc::new(next));
+        cluster.run_until("a view is opened", |cluster| !cluster.nodes[0].open_views.is_empty());
+        let first = *cluster.nodes[0].open_views.keys().next().expect("a view is open");
+        assert!(cluster.replica(0).needs_view(first));
         for _ in 0..40 {
-            let token = pump.command(0, None, &[5, 1]);
-            pump.ok(token);
+            let token = cluster.command(0, None, &[5, 1]);
+            cluster.await_ok(token);
         }
-        pump.until("it is given up", |pump| !pump.replica(0).needs_view(first));
-        pump.nodes[0].holds_views = false;
-        pump.settle(0);
-        pump.until("it votes", |pump| pump.replica(index).status().role == "voter" && pump.count(index, 5) == 40);
+        cluster.run_until("the view is closed", |cluster| !cluster.replica(0).needs_view(first));
+        cluster.nodes[0].views_paused = false;
+        cluster.settle(0);
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter" && cluster.count(index, 5) == 40);
     }
 }
 
 #[test]
 fn replacement_swaps_two_members_in_one_epoch_change() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        let next = done(pump.change(1, Change::Replace { id: ReplicaId(0), newcomer: newcomer("n4") }));
+        let mut cluster = ready_cluster(setup);
+        let next = expect_done(cluster.change(1, Change::Replace { id: ReplicaId(0), newcomer: newcomer("n4") }));
         assert_eq!(next.member(ReplicaId(3)).unwrap().role, Role::Promised { replaces: Some(ReplicaId(0)) });
-        let index = pump.join(Arc::new(next));
-        pump.until("it votes", |pump| pump.replica(index).status().role == "voter");
-        let voters = configuration(&pump, 3).voters();
+        let index = cluster.join(Arc::new(next));
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+        let voters = configuration(&cluster, 3).voters();
         assert_eq!(voters, [1, 2, 3].map(ReplicaId).into_iter().collect());
-        let token = pump.command(3, None, &[5, 1]);
-        pump.ok(token);
+        let token = cluster.command(3, None, &[5, 1]);
+        cluster.await_ok(token);
     }
 }
 
 #[test]
 fn concurrent_changes_have_one_winner() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        let ask = |at: usize| pump.ask(at, Request::Change { change: elsewhere(at as u8), timeout: Duration::from_secs(30) });
-        let tokens = [0, 1, 1].map(ask);
-        let outcomes: Vec<Outcome> = tokens.iter().map(|&token| concur_core::Wire::from_bytes(&pump.ok(token).body).unwrap()).collect();
+        let mut cluster = ready_cluster(setup);
+        let request_change =
+            |at: usize| cluster.send_request(at, Request::Change { change: address_change(at as u8), timeout: Duration::from_secs(30) });
+        let tokens = [0, 1, 1].map(request_change);
+        let outcomes: Vec<Outcome> =
+            tokens.iter().map(|&token| concur_core::Wire::from_bytes(&cluster.await_ok(token).body).unwrap()).collect();
         let won = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done(_))).count();
         assert!(won >= 1, "{outcomes:?}");
-        let why = |outcome: &Outcome| match outcome {
+        let is_expected = |outcome: &Outcome| match outcome {
             Outcome::Done(_) => true,
             Outcome::Refused(error) => matches!(error, ChangeError::UnderWay { .. } | ChangeError::Superseded { .. }),
         };
-        assert!(outcomes.iter().all(why), "{outcomes:?}");
-        pump.converge();
-        assert_eq!(configuration(&pump, 2).epoch, Epoch(won as u64));
+        assert!(outcomes.iter().all(is_expected), "{outcomes:?}");
+        cluster.converge();
+        assert_eq!(configuration(&cluster, 2).epoch, Epoch(won as u64));
     }
 }
 
 #[test]
-fn changes_without_a_quorum_are_refused() {
+fn changes_without_a_quorum_are_rejected() {
     for setup in setups(3) {
-        let mut pump = ready(setup);
-        pump.converge();
-        let before = configuration(&pump, 0);
-        pump.crash(1);
-        pump.crash(2);
-        pump.run(ELECTION * 60);
-        let outcome = pump.change(0, elsewhere(2));
+        let mut cluster = ready_cluster(setup);
+        cluster.converge();
+        let before = configuration(&cluster, 0);
+        cluster.crash(1);
+        cluster.crash(2);
+        cluster.run(ELECTION * 60);
+        let outcome = cluster.change(0, address_change(2));
         assert!(matches!(outcome, Outcome::Refused(ChangeError::NoQuorum { .. })), "{outcome:?}");
-        pump.converge();
-        assert_eq!(configuration(&pump, 1), before);
+        cluster.converge();
+        assert_eq!(configuration(&cluster, 1), before);
         let request = Request::Read {
             consistency: Consistency::Eventual,
             footprint: concur_core::Footprint::Everything,
             query: None,
             timeout: ELECTION,
         };
-        let token = pump.ask(1, request);
-        pump.ok(token);
+        let token = cluster.send_request(1, request);
+        cluster.await_ok(token);
     }
 }
 
 #[test]
 fn absent_voter_is_demoted_and_promoted_when_back() {
     for setup in setups(3).filter(|setup| !setup.strategy.traits.has_leader) {
-        let mut pump = ready(Setup { absence_max: Some(ELECTION * 20), retained_bytes_max: 1 << 10, ..setup.clone() });
-        pump.converge();
-        pump.crash(2);
-        // The remaining members have not heard it since they started.
+        let mut cluster = ready_cluster(Setup { absence_max: Some(ELECTION * 20), retained_bytes_max: 1 << 10, ..setup.clone() });
+        cluster.converge();
+        cluster.crash(2);
+        // The remaining members have had no contact with it since they restarted.
         for index in [0, 1] {
-            pump.crash(index);
-            pump.start(index);
+            cluster.crash(index);
+            cluster.start(index);
         }
         for n in 0..600 {
-            let token = pump.command(n % 2, None, &[(n % 9) as u8, 1]);
-            pump.ok(token);
-            pump.run(Duration::from_millis(10));
+            let token = cluster.command(n % 2, None, &[(n % 9) as u8, 1]);
+            cluster.await_ok(token);
+            cluster.run(Duration::from_millis(10));
         }
-        let away = configuration(&pump, 0);
+        let away = configuration(&cluster, 0);
         assert_eq!(away.voters(), [0, 1].map(ReplicaId).into_iter().collect());
         assert_eq!(away.member(ReplicaId(2)).unwrap().role, Role::Promised { replaces: None });
-        let retained = pump.replica(0).status().protocol.retained;
-        assert!(retained < 100, "{}: {retained} instances are kept, and no member needs them", setup.strategy.traits.name);
-        pump.start(2);
-        pump.until("it votes again", |pump| pump.replica(2).status().role == "voter" && configuration(pump, 2).voters().len() == 3);
-        pump.converge();
+        let retained = cluster.replica(0).status().protocol.retained;
+        assert!(retained < 100, "{}: {retained} instances are retained, but no member needs them", setup.strategy.traits.name);
+        cluster.start(2);
+        cluster.run_until("the member votes again", |cluster| {
+            cluster.replica(2).status().role == "voter" && configuration(cluster, 2).voters().len() == 3
+        });
+        cluster.converge();
     }
 }
 
 #[test]
-fn absent_voter_keeps_its_vote_where_the_others_are_no_quorum() {
+fn absent_voter_is_not_demoted_without_a_remaining_quorum() {
     for count in [2, 4] {
         for setup in setups(count).filter(|setup| !setup.strategy.traits.has_leader) {
-            let mut pump = ready(Setup { absence_max: Some(ELECTION * 20), ..setup.clone() });
-            pump.converge();
+            let mut cluster = ready_cluster(Setup { absence_max: Some(ELECTION * 20), ..setup.clone() });
+            cluster.converge();
             let absent = count / 2..count;
-            absent.clone().for_each(|index| pump.crash(index));
-            pump.run(ELECTION * 40);
-            assert!(!pump.notes.contains("absent voter given up"), "{} of {count}", setup.strategy.traits.name);
-            absent.for_each(|index| pump.start(index));
-            let token = pump.command(0, None, &[1, 1]);
-            pump.ok(token);
-            pump.converge();
-            // Of four, the first that returns makes a quorum, which may demote the other.
-            assert!(count == 4 || configuration(&pump, 0).epoch == Epoch(0), "{}", setup.strategy.traits.name);
+            absent.clone().for_each(|index| cluster.crash(index));
+            cluster.run(ELECTION * 40);
+            assert!(!cluster.notes.contains("absent voter demoted"), "{} of {count}", setup.strategy.traits.name);
+            absent.for_each(|index| cluster.start(index));
+            let token = cluster.command(0, None, &[1, 1]);
+            cluster.await_ok(token);
+            cluster.converge();
+            // With four voters, the first to return completes a quorum, which may demote the other.
+            assert!(count == 4 || configuration(&cluster, 0).epoch == Epoch(0), "{}", setup.strategy.traits.name);
         }
     }
 }
@@ -429,20 +436,20 @@ fn absent_voter_keeps_its_vote_where_the_others_are_no_quorum() {
 fn epoch_change_delays_commands_by_a_few_round_trips() {
     for setup in setups(3) {
         for at in 0..3 {
-            let mut pump = ready(setup.clone());
-            pump.converge();
-            let request = Request::Change { change: elsewhere(1), timeout: Duration::from_secs(30) };
-            let change = pump.ask(at, request);
+            let mut cluster = ready_cluster(setup.clone());
+            cluster.converge();
+            let request = Request::Change { change: address_change(1), timeout: Duration::from_secs(30) };
+            let change = cluster.send_request(at, request);
             let mut longest = Duration::ZERO;
             for n in 0..60 {
-                let (asked, token) = (pump.now, pump.command(n % 3, None, &[n as u8, 1]));
-                while !pump.answers.contains_key(&token) {
-                    pump.run(Duration::from_micros(100));
+                let (target, token) = (cluster.now, cluster.command(n % 3, None, &[n as u8, 1]));
+                while !cluster.replies.contains_key(&token) {
+                    cluster.run(Duration::from_micros(100));
                 }
-                longest = longest.max(pump.now.since(asked));
+                longest = longest.max(cluster.now.since(target));
             }
-            assert!(matches!(pump.answers.get(&change), Some(Ok(_))));
-            assert_eq!(configuration(&pump, 0).epoch, Epoch(1));
+            assert!(matches!(cluster.replies.get(&change), Some(Ok(_))));
+            assert_eq!(configuration(&cluster, 0).epoch, Epoch(1));
             println!("{} {at}: {longest:?}", setup.strategy.traits.name);
             // A message takes at most 1.5 ms, and a heartbeat comes every 20 ms.
             assert!(longest < Duration::from_millis(18), "{longest:?}");
@@ -451,29 +458,29 @@ fn epoch_change_delays_commands_by_a_few_round_trips() {
 }
 
 /// The state of one random run.
-struct Random {
-    pump: Pump,
+struct RandomRun {
+    pump: TestCluster,
     rng: Rng,
     /// The newest configuration that any member entered.
     newest: Arc<Configuration>,
     /// The commands that were sent, by key; each key is written once.
-    asked: Vec<(concur_replica::Token, u8)>,
-    names: usize,
+    sent: Vec<(concur_replica::Token, u8)>,
+    name_counter: usize,
 }
 
-impl Random {
+impl RandomRun {
     fn new(setup: Setup, seed: u64) -> Self {
-        let mut pump = ready(Setup { seed, retained_bytes_max: 2000, ..setup });
-        pump.converge();
-        let newest = configuration(&pump, 0);
-        Self { pump, rng: Rng::new(seed), newest, asked: Vec::new(), names: 10 }
+        let mut cluster = ready_cluster(Setup { seed, retained_bytes_max: 2000, ..setup });
+        cluster.converge();
+        let newest = configuration(&cluster, 0);
+        Self { pump: cluster, rng: Rng::new(seed), newest, sent: Vec::new(), name_counter: 10 }
     }
 
     fn below(&mut self, n: usize) -> usize {
         self.rng.below(n as u64) as usize
     }
 
-    fn look(&mut self) {
+    fn update_newest(&mut self) {
         for node in self.pump.nodes.iter().filter_map(|node| node.replica.as_ref()) {
             let configuration = node.status().configuration;
             if configuration.epoch > self.newest.epoch {
@@ -486,12 +493,12 @@ impl Random {
         }
     }
 
-    fn change(&mut self) -> Change {
+    fn random_change(&mut self) -> Change {
         let members = self.newest.members.len();
         let at = self.below(members);
         let id = self.newest.members[at].id;
-        self.names += 1;
-        let newcomer = newcomer(&format!("n{}", self.names));
+        self.name_counter += 1;
+        let newcomer = newcomer(&format!("n{}", self.name_counter));
         match self.below(9) {
             0 | 1 if members < 6 => Change::Add { newcomer, votes: self.rng.chance(700_000) },
             2 if members > 3 => Change::Remove { id },
@@ -499,7 +506,7 @@ impl Random {
             4 => Change::Rebuild { id },
             5 if members < 6 => Change::Replace { id, newcomer },
             6 => Change::Lead { id },
-            7 => Change::Move { id, peer: format!("moved{}:1", self.names), client: String::new() },
+            7 => Change::Move { id, peer: format!("moved{}:1", self.name_counter), client: String::new() },
             _ => {
                 let all = concur_decision::registry();
                 Change::Switch { strategy: all[self.below(all.len())].traits.name.into() }
@@ -507,17 +514,17 @@ impl Random {
         }
     }
 
-    fn act(&mut self) {
+    fn random_step(&mut self) {
         let index = self.below(self.pump.nodes.len());
         match self.below(20) {
-            0..=9 if self.asked.len() < 200 => {
-                let key = self.asked.len() as u8;
+            0..=9 if self.sent.len() < 200 => {
+                let key = self.sent.len() as u8;
                 let token = self.pump.command(index, None, &[key, 1]);
-                self.asked.push((token, key));
+                self.sent.push((token, key));
             }
             10..=12 => {
-                let change = self.change();
-                self.pump.ask(index, Request::Change { change, timeout: Duration::from_secs(5) });
+                let change = self.random_change();
+                self.pump.send_request(index, Request::Change { change, timeout: Duration::from_secs(5) });
             }
             13 if self.pump.nodes[index].replica.is_some() => self.pump.crash(index),
             14 | 15 => {
@@ -526,21 +533,21 @@ impl Random {
                 }
             }
             16 => self.pump.isolate(index),
-            17 => self.pump.cut.clear(),
-            18 => self.pump.nodes[index].holds_engine ^= true,
-            _ => self.pump.loss = if self.rng.chance(500_000) { 100_000 } else { 0 },
+            17 => self.pump.cut_links.clear(),
+            18 => self.pump.nodes[index].engine_paused ^= true,
+            _ => self.pump.loss_ppm = if self.rng.chance(500_000) { 100_000 } else { 0 },
         }
-        let most = if self.rng.chance(100_000) { 3_000 } else { 60 };
-        let time = self.rng.below(most);
+        let limit = if self.rng.chance(100_000) { 3_000 } else { 60 };
+        let time = self.rng.below(limit);
         self.pump.run(Duration::from_millis(time));
-        self.look();
+        self.update_newest();
     }
 
     /// Ends all faults. The members of the newest configuration must reach one state, with every acknowledged command.
-    fn end(mut self) {
-        (self.pump.cut, self.pump.loss) = Default::default();
+    fn finish(mut self) {
+        (self.pump.cut_links, self.pump.loss_ppm) = Default::default();
         for index in 0..self.pump.nodes.len() {
-            (self.pump.nodes[index].holds_sync, self.pump.nodes[index].holds_engine) = (false, false);
+            (self.pump.nodes[index].sync_paused, self.pump.nodes[index].engine_paused) = (false, false);
             if self.pump.nodes[index].replica.is_none() {
                 self.pump.start(index);
             }
@@ -549,15 +556,15 @@ impl Random {
         let mut agreed = 0;
         for _ in 0..600 {
             self.pump.run(Duration::from_millis(200));
-            self.look();
-            let members = self.newest.everyone();
+            self.update_newest();
+            let members = self.newest.member_ids();
             let member = |index: &usize| members.contains(ReplicaId(*index as u8));
             let states = (0..self.pump.nodes.len()).filter(member).map(|index| {
                 let replica = self.pump.replica(index);
                 (replica.status().executed, replica.digest(), replica.status().role)
             });
             let states: Vec<_> = states.collect();
-            // Before anything is applied in an epoch, a frontier may list its lane or not.
+            // Before anything is applied in an epoch, a frontier may or may not list its lane.
             let equal = |a: &Frontier, b: &Frontier| a.covers(b) && b.covers(a);
             let settled = states
                 .iter()
@@ -567,7 +574,7 @@ impl Random {
                 return self.check(members);
             }
         }
-        let status = |node: &crate::pump::Node| node.replica.as_ref().map(|replica| replica.status());
+        let status = |node: &crate::test_cluster::Node| node.replica.as_ref().map(|replica| replica.status());
         for node in self.pump.nodes.iter().filter_map(|node| node.replica.as_ref()) {
             println!("{} {} {:?}", node.settings().config.me, node.digest(), node.machine().sums);
         }
@@ -576,9 +583,9 @@ impl Random {
 
     fn check(&self, members: concur_core::ReplicaSet) {
         for index in members.iter().map(|id| usize::from(id.0)) {
-            for &(token, key) in &self.asked {
+            for &(token, key) in &self.sent {
                 let count = self.pump.count(index, key);
-                let acknowledged = matches!(self.pump.answers.get(&token), Some(Ok(_)));
+                let acknowledged = matches!(self.pump.replies.get(&token), Some(Ok(_)));
                 assert!(count <= 1 && (!acknowledged || count == 1), "key {key} was executed {count} times; acknowledged: {acknowledged}");
             }
         }
@@ -592,58 +599,58 @@ fn random_changes_and_faults_apply_acked_commands_once() {
     for seed in first..first + runs {
         for setup in setups(3) {
             println!("seed {seed} {}", setup.strategy.traits.name);
-            let mut random = Random::new(setup, seed);
+            let mut random = RandomRun::new(setup, seed);
             for _ in 0..200 {
-                random.act();
+                random.random_step();
             }
-            random.end();
+            random.finish();
         }
     }
 }
 
 #[test]
-fn newcomer_without_state_has_no_vote_though_it_is_listed() {
+fn listed_voter_without_state_does_not_vote() {
     for strategy in concur_decision::registry() {
-        let mut pump = ready(Setup::new(*strategy, 3));
-        // The group has heard that this disk is close behind, and given it the vote.
-        let mut configuration = Configuration::clone(&configuration(&pump, 0));
-        configuration.members[2].incarnation = (pump.nodes[2].life + 1) << 8 | 2;
-        pump.isolate(2);
-        pump.lose_disk(2, configuration.into());
-        pump.run(ELECTION * 4);
-        assert_ne!(pump.replica(2).role(), "voter", "{}", strategy.traits.name);
-        assert!(pump.nodes[2].records.is_empty(), "{}: it promises nothing", strategy.traits.name);
+        let mut cluster = ready_cluster(Setup::new(*strategy, 3));
+        // The group considers this disk caught up, and has made it a voter.
+        let mut configuration = Configuration::clone(&configuration(&cluster, 0));
+        configuration.members[2].incarnation = (cluster.nodes[2].incarnation + 1) << 8 | 2;
+        cluster.isolate(2);
+        cluster.lose_disk(2, configuration.into());
+        cluster.run(ELECTION * 4);
+        assert_ne!(cluster.replica(2).role(), "voter", "{}", strategy.traits.name);
+        assert!(cluster.nodes[2].records.is_empty(), "{}: the replica must promise nothing", strategy.traits.name);
     }
 }
 
 #[test]
-fn checkpoint_between_epochs_keeps_the_vote_before() {
+fn checkpoint_between_epochs_keeps_the_old_records() {
     for strategy in concur_decision::registry() {
-        let mut pump = ready(Setup::new(*strategy, 3));
-        let token = pump.command(0, None, &[1, 1]);
-        pump.ok(token);
-        pump.converge();
-        pump.nodes[2].holds_engine = true;
-        pump.change(0, elsewhere(0));
-        pump.until("the last replica has left its epoch", |pump| pump.replica(2).role() == "sealed");
-        assert!(!pump.nodes[2].replica.as_mut().expect("it runs").checkpoint().is_empty(), "{}", strategy.traits.name);
+        let mut cluster = ready_cluster(Setup::new(*strategy, 3));
+        let token = cluster.command(0, None, &[1, 1]);
+        cluster.await_ok(token);
+        cluster.converge();
+        cluster.nodes[2].engine_paused = true;
+        cluster.change(0, address_change(0));
+        cluster.run_until("the last replica has left its epoch", |cluster| cluster.replica(2).role() == "sealed");
+        assert!(!cluster.nodes[2].replica.as_mut().expect("the replica is running").checkpoint().is_empty(), "{}", strategy.traits.name);
     }
 }
 
 #[test]
 fn no_epoch_begins_while_a_quorum_verifies_its_engines() {
-    for mut pump in setups(3).map(ready) {
-        let verifies = |pump: &mut Pump, index: usize, verifies| {
-            pump.nodes[index].replica.as_mut().expect("it runs").engine_verifies(verifies);
-            pump.run(ELECTION);
+    for mut cluster in setups(3).map(ready_cluster) {
+        let set_verifying = |cluster: &mut TestCluster, index: usize, set_verifying| {
+            cluster.nodes[index].replica.as_mut().expect("the replica is running").set_engine_verifying(set_verifying);
+            cluster.run(ELECTION);
         };
-        pump.run(ELECTION);
-        (1..3).for_each(|index| verifies(&mut pump, index, true));
-        assert!(matches!(pump.change(0, elsewhere(0)), Outcome::Refused(ChangeError::NoQuorum { .. })));
-        assert!(matches!(pump.change(1, elsewhere(0)), Outcome::Refused(ChangeError::UnderWay { .. })));
-        let token = pump.command(1, None, &[1, 1]);
-        pump.ok(token);
-        verifies(&mut pump, 1, false);
-        done(pump.change(0, elsewhere(0)));
+        cluster.run(ELECTION);
+        (1..3).for_each(|index| set_verifying(&mut cluster, index, true));
+        assert!(matches!(cluster.change(0, address_change(0)), Outcome::Refused(ChangeError::NoQuorum { .. })));
+        assert!(matches!(cluster.change(1, address_change(0)), Outcome::Refused(ChangeError::UnderWay { .. })));
+        let token = cluster.command(1, None, &[1, 1]);
+        cluster.await_ok(token);
+        set_verifying(&mut cluster, 1, false);
+        expect_done(cluster.change(0, address_change(0)));
     }
 }

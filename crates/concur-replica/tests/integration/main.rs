@@ -1,30 +1,30 @@
-//! Tests of a replica, whatever protocol it runs.
+//! Protocol-independent tests of the replica.
 //!
-//! - [`any`]: with every protocol of the registry, three replicas and every kind of fault.
-//! - [`epochs`]: members and strategies change, from every protocol to every other.
-//! - [`haste`]: which messages may wait for the next.
-//! - [`lead`]: preferred leaders.
-//! - [`levels`]: how fresh a read is at each level.
-//! - [`reconcile`]: members whose states differ get the state of one.
-//! - [`restarts`]: what a member answers from its own state after a restart.
+//! - [`all_protocols`]: every registered protocol, with three replicas and every kind of fault.
+//! - [`epochs`]: membership changes, and switches between all strategies.
+//! - [`deferred_send`]: which messages may be deferred.
+//! - [`preferred_leader`]: leadership transfer to preferred voters.
+//! - [`read_levels`]: the freshness of each read level.
+//! - [`reconciliation`]: members with diverged states adopt one state.
+//! - [`restarts`]: serializable reads after a restart.
 //! - [`bundles`]: a busy leader proposes the batches of all members together.
-//! - [`scripted`]: one replica, with a protocol that follows a script.
-//! - [`hostile`]: malformed bytes are dropped without effect.
+//! - [`scripted_replica`]: one replica with a scripted protocol.
+//! - [`malformed_input`]: malformed bytes are dropped without effect.
 
-mod any;
+mod ack_before_apply;
+mod all_protocols;
 mod bundles;
+mod deferred_send;
 mod epochs;
-mod haste;
-mod hostile;
-mod lead;
-mod levels;
+mod group_time;
 mod long_commands;
-mod pump;
-mod reconcile;
+mod malformed_input;
+mod preferred_leader;
+mod read_levels;
+mod reconciliation;
 mod restarts;
-mod scripted;
-mod tally;
+mod scripted_protocol;
+mod scripted_replica;
+mod sum_machine;
 mod terms;
-mod time;
-mod toy;
-mod votes;
+mod test_cluster;

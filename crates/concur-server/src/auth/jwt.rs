@@ -1,33 +1,33 @@
-//! Self-contained tokens: JSON Web Tokens with etcd's claims, `username`, `revision` and `exp`.
+//! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! The node validates tokens that others sign as etcd's library does: it checks `nbf` and `exp` if present, in whole seconds, and nothing
-//! else, not even `aud`. Keys may be in any form that the library reads (`ring_crypto`).
+//! Externally signed tokens are validated as in etcd's library: `nbf` and `exp` are checked if present, in whole seconds, and nothing else,
+//! not even `aud`. Keys may be in any format that etcd's library reads (`ring_provider`).
 //!
-//! A node that has only a public key verifies tokens that others sign, and authenticates nobody by password. Signing runs off the node's
-//! thread. Verifying runs on it, since it takes some tens of microseconds.
+//! A node with only a public key verifies externally signed tokens and cannot authenticate by password. Signing runs on a blocking thread.
+//! Verification runs on the node's thread, because it takes only tens of microseconds.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use concur_kv::{Asker, AuthRevision};
+use concur_kv::{Account, AuthRevision};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-use super::ring_crypto;
+use super::ring_provider;
 
 /// The claims that this node signs.
 #[derive(Serialize)]
-struct Claims {
+struct IssuedClaims {
     username: String,
     revision: u64,
-    /// Seconds since 1970.
+    /// The expiry, in seconds since the Unix epoch.
     exp: u64,
 }
 
 /// The claims of a received token. As with etcd, numbers may have a decimal point, and times may be missing or zero.
 #[derive(Deserialize)]
-struct Claimed {
+struct ReceivedClaims {
     username: String,
     revision: f64,
     /// The first second in which the token is expired.
@@ -38,12 +38,12 @@ struct Claimed {
     nbf: f64,
 }
 
-/// Reads tokens, and signs them if there is a key for it.
+/// Verifies tokens, and signs them if it has a private key.
 pub(super) struct Jwt {
     algorithm: Algorithm,
     validation: Validation,
-    reads: DecodingKey,
-    signs: Option<Arc<EncodingKey>>,
+    public_key: DecodingKey,
+    private_key: Option<Arc<EncodingKey>>,
     ttl: Duration,
 }
 
@@ -54,62 +54,62 @@ impl std::fmt::Debug for Jwt {
 }
 
 impl Jwt {
-    /// Takes keys in PEM; for an HMAC the private one is the secret, as it stands in its file. The error says what is wrong.
+    /// Takes keys in PEM. For HMAC, the private key file's raw contents are the secret. The error describes the problem with the keys.
     pub(super) fn new(algorithm: Algorithm, public: Option<Vec<u8>>, private: Option<Vec<u8>>, ttl: Duration) -> Result<Self, String> {
-        ring_crypto::install();
-        let signs = private.as_deref().map(|pem| signing_key(algorithm, pem)).transpose()?;
-        let own = signs.as_ref().map(|key| ring_crypto::public_of(algorithm, key)).transpose()?;
-        let given = public.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
-        let given = given.map(|pem| reading_key(algorithm, pem)).transpose()?;
-        let reads = match (own, given) {
-            (None, None) => return Err("no priv-key and no pub-key is given".into()),
-            (None, Some(given)) => given,
-            (Some(own), None) => own,
-            (Some(own), Some(given)) if own.try_get_as_bytes().ok() == given.try_get_as_bytes().ok() => own,
-            (Some(_), Some(_)) => return Err("the public key is not that of the private key".into()),
+        ring_provider::install();
+        let signs = private.as_deref().map(|pem| parse_signing_key(algorithm, pem)).transpose()?;
+        let derived = signs.as_ref().map(|key| ring_provider::derive_verifying_key(algorithm, key)).transpose()?;
+        let configured = public.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
+        let configured = configured.map(|pem| parse_verifying_key(algorithm, pem)).transpose()?;
+        let public_key = match (derived, configured) {
+            (None, None) => return Err("no priv-key or pub-key is configured".into()),
+            (None, Some(configured)) => configured,
+            (Some(derived), None) => derived,
+            (Some(derived), Some(configured)) if derived.try_get_as_bytes().ok() == configured.try_get_as_bytes().ok() => derived,
+            (Some(_), Some(_)) => return Err("the public key does not match the private key".into()),
         };
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
-        // `read` checks the times, and no option names an audience.
+        // `verify` checks the times itself, and no option configures an audience.
         (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
-        let jwt = Self { algorithm, validation, reads, signs: signs.map(Arc::new), ttl };
-        jwt.try_out()?;
+        let jwt = Self { algorithm, validation, public_key, private_key: signs.map(Arc::new), ttl };
+        jwt.self_test()?;
         Ok(jwt)
     }
 
-    /// The user that a token names, if its signature and times are valid.
-    pub(super) fn read(&self, token: &str) -> Option<Asker> {
-        let read = jsonwebtoken::decode::<Claimed>(token, &self.reads, &self.validation).ok()?;
-        let Claimed { username, revision, exp, nbf } = read.claims;
+    /// Returns the token's user if its signature and times are valid.
+    pub(super) fn verify(&self, token: &str) -> Option<Account> {
+        let decoded = jsonwebtoken::decode::<ReceivedClaims>(token, &self.public_key, &self.validation).ok()?;
+        let ReceivedClaims { username, revision, exp, nbf } = decoded.claims;
         let now = now_s() as f64;
-        let holds = (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
-        holds.then_some(Asker::User { name: username, revision: AuthRevision(revision as u64) })
+        let is_valid = (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
+        is_valid.then_some(Account::User { name: username, revision: AuthRevision(revision as u64) })
     }
 
-    /// A token for a user.
+    /// Issues a token for a user.
     pub(super) async fn sign(&self, user: &str, revision: AuthRevision) -> Result<String, Status> {
         let verify_only = || Status::unknown("auth: token signing attempted with verify-only key");
-        let key = self.signs.clone().ok_or_else(verify_only)?;
+        let key = self.private_key.clone().ok_or_else(verify_only)?;
         let (header, claims) = (Header::new(self.algorithm), self.claims(user, revision));
         let signed = tokio::task::spawn_blocking(move || jsonwebtoken::encode(&header, &claims, &key)).await;
-        signed.ok().and_then(Result::ok).ok_or_else(|| Status::internal("concur: the token cannot be signed"))
+        signed.ok().and_then(Result::ok).ok_or_else(|| Status::internal("concur: cannot sign the token"))
     }
 
-    fn claims(&self, user: &str, revision: AuthRevision) -> Claims {
-        Claims { username: user.to_owned(), revision: revision.0, exp: now_s().saturating_add(self.ttl.as_secs().max(1)) }
+    fn claims(&self, user: &str, revision: AuthRevision) -> IssuedClaims {
+        IssuedClaims { username: user.to_owned(), revision: revision.0, exp: now_s().saturating_add(self.ttl.as_secs().max(1)) }
     }
 
-    /// Signs and reads a token, so that a key of the wrong kind is found when the node starts.
-    fn try_out(&self) -> Result<(), String> {
-        let Some(key) = &self.signs else { return Ok(()) };
+    /// Signs and verifies a token, so that a key of the wrong type fails at startup.
+    fn self_test(&self) -> Result<(), String> {
+        let Some(key) = &self.private_key else { return Ok(()) };
         let claims = self.claims("nobody", AuthRevision::FIRST);
         let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|error| error.to_string())?;
-        let read = self.read(&token).is_some();
-        if read { Ok(()) } else { Err("a token signed with the private key does not read as signed".into()) }
+        let decoded = self.verify(&token).is_some();
+        if decoded { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
     }
 }
 
-fn signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, String> {
+fn parse_signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, String> {
     if algorithm.family() == AlgorithmFamily::Hmac {
         return if pem.is_empty() { Err("the secret is empty".into()) } else { Ok(EncodingKey::from_secret(pem)) };
     }
@@ -122,14 +122,14 @@ fn signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, String> 
     })
 }
 
-fn reading_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, String> {
+fn parse_verifying_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, String> {
     let Some(key) = concur_tls::public_key(pem) else {
         // PKCS#1 holds the bare key.
-        let alone = algorithm.family() == AlgorithmFamily::Rsa && String::from_utf8_lossy(pem).contains("BEGIN RSA PUBLIC KEY");
-        let key = alone.then(|| DecodingKey::from_rsa_pem(pem).ok()).flatten();
-        return key.ok_or_else(|| "the public key cannot be read: there is neither one for the sign-method nor a certificate".into());
+        let is_pkcs1 = algorithm.family() == AlgorithmFamily::Rsa && String::from_utf8_lossy(pem).contains("BEGIN RSA PUBLIC KEY");
+        let key = is_pkcs1.then(|| DecodingKey::from_rsa_pem(pem).ok()).flatten();
+        return key.ok_or_else(|| "the public key cannot be read: the file has neither a key for the sign-method nor a certificate".into());
     };
-    ring_crypto::reading_key(algorithm, &key).ok_or_else(|| "the public key is not of the sign-method's kind".into())
+    ring_provider::parse_public_key(algorithm, &key).ok_or_else(|| "the public key does not match the sign-method".into())
 }
 
 fn now_s() -> u64 {
@@ -146,8 +146,8 @@ mod tests {
         };
     }
 
-    fn alice(revision: u64) -> Asker {
-        Asker::User { name: "alice".into(), revision: AuthRevision(revision) }
+    fn alice(revision: u64) -> Account {
+        Account::User { name: "alice".into(), revision: AuthRevision(revision) }
     }
 
     #[tokio::test]
@@ -166,7 +166,7 @@ mod tests {
             (Algorithm::ES256, key!("ec.pub.pem"), key!("ec.pem")),
             (Algorithm::ES384, None, key!("ec384.pem")),
             (Algorithm::EdDSA, key!("ed.pub.pem"), key!("ed.pem")),
-            // As older tools write them, and a public key as its certificate has it.
+            // Legacy key formats, and public keys inside certificates.
             (Algorithm::RS256, key!("rsa1.pub.pem"), key!("rsa1.pem")),
             (Algorithm::PS256, key!("rsa.crt"), key!("rsa.pem")),
             (Algorithm::ES256, key!("ec.crt"), key!("ec.sec1.pem")),
@@ -174,43 +174,43 @@ mod tests {
         ] {
             let jwt = Jwt::new(algorithm, public.clone(), private, hour).unwrap_or_else(|error| panic!("{algorithm:?}: {error}"));
             let token = jwt.sign("alice", AuthRevision(7)).await.expect("a token");
-            assert_eq!(jwt.read(&token), Some(alice(7)), "{algorithm:?}");
+            assert_eq!(jwt.verify(&token), Some(alice(7)), "{algorithm:?}");
             let (signed, signature) = token.rsplit_once('.').expect("three parts");
             let other = if signature.starts_with('A') { "B" } else { "A" };
-            assert_eq!(jwt.read(&format!("{signed}.{other}{}", &signature[1..])), None, "{algorithm:?}");
+            assert_eq!(jwt.verify(&format!("{signed}.{other}{}", &signature[1..])), None, "{algorithm:?}");
             if public.is_some() {
-                let reads_only = Jwt::new(algorithm, public, None, hour).expect("a key");
-                assert_eq!(reads_only.read(&token), Some(alice(7)), "{algorithm:?}");
-                let refused = reads_only.sign("alice", AuthRevision(7)).await.expect_err("a refusal");
+                let verify_only = Jwt::new(algorithm, public, None, hour).expect("a key");
+                assert_eq!(verify_only.verify(&token), Some(alice(7)), "{algorithm:?}");
+                let refused = verify_only.sign("alice", AuthRevision(7)).await.expect_err("an error");
                 assert_eq!(refused.message(), "auth: token signing attempted with verify-only key");
             }
         }
     }
 
     #[test]
-    fn keys_that_do_not_fit_are_refused_when_the_node_starts() {
+    fn invalid_keys_are_rejected_at_startup() {
         let hour = Duration::from_secs(3600);
-        for (algorithm, public, private, says) in [
+        for (algorithm, public, private, fragment) in [
             (Algorithm::RS256, None, None, "no priv-key"),
-            (Algorithm::RS256, key!("ec.pub.pem"), None, "public key is not of the sign-method's kind"),
-            (Algorithm::ES384, key!("ec.pub.pem"), None, "public key is not of the sign-method's kind"),
+            (Algorithm::RS256, key!("ec.pub.pem"), None, "public key does not match the sign-method"),
+            (Algorithm::ES384, key!("ec.pub.pem"), None, "public key does not match the sign-method"),
             (Algorithm::ES256, key!("rsa1.pub.pem"), None, "public key cannot be read"),
             (Algorithm::RS256, key!("rsa.pem"), None, "public key cannot be read"),
-            (Algorithm::RS256, None, key!("ec.pem"), "not of the sign-method's kind"),
+            (Algorithm::RS256, None, key!("ec.pem"), "does not match the sign-method"),
             (Algorithm::RS256, None, key!("rsa.pub.pem"), "private key cannot be read: it holds a public key"),
-            (Algorithm::ES256, None, key!("ec.no-public.pem"), "without the public one"),
-            (Algorithm::ES256, None, key!("ec384.pem"), "not of the sign-method's kind"),
-            (Algorithm::EdDSA, None, key!("rsa.pem"), "not of the sign-method's kind"),
-            (Algorithm::ES256, key!("ec.pub.pem"), key!("ec.other.pem"), "not that of the private key"),
+            (Algorithm::ES256, None, key!("ec.no-public.pem"), "lacks its public key"),
+            (Algorithm::ES256, None, key!("ec384.pem"), "does not match the sign-method"),
+            (Algorithm::EdDSA, None, key!("rsa.pem"), "does not match the sign-method"),
+            (Algorithm::ES256, key!("ec.pub.pem"), key!("ec.other.pem"), "does not match the private key"),
             (Algorithm::HS256, None, Some(Vec::new()), "secret is empty"),
         ] {
-            let error = Jwt::new(algorithm, public, private, hour).expect_err("a refusal");
-            assert!(error.contains(says), "{algorithm:?}: {error}");
+            let error = Jwt::new(algorithm, public, private, hour).expect_err("an error");
+            assert!(error.contains(fragment), "{algorithm:?}: {error}");
         }
     }
 
     #[test]
-    fn tokens_of_others_and_old_ones_are_nobodys() {
+    fn forged_and_expired_tokens_are_rejected() {
         let hour = Duration::from_secs(3600);
         let secret = b"a secret of some length";
         let jwt = Jwt::new(Algorithm::HS256, None, Some(secret.to_vec()), hour).expect("a key");
@@ -234,16 +234,16 @@ mod tests {
             (Algorithm::HS512, r#"{"username":"alice","revision":3}"#.to_owned(), secret, None),
             (Algorithm::HS256, r#"{"username":"alice","revision":3}"#.to_owned(), b"another", None),
         ] {
-            assert_eq!(jwt.read(&signed(algorithm, &claims, secret)), reads, "{algorithm:?} {claims}");
+            assert_eq!(jwt.verify(&signed(algorithm, &claims, secret)), reads, "{algorithm:?} {claims}");
         }
         let unsigned = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MX0.";
-        assert_eq!(jwt.read(unsigned), None);
+        assert_eq!(jwt.verify(unsigned), None);
         // Algorithm confusion: a public key used as an HMAC's secret.
         let rsa = Jwt::new(Algorithm::RS256, key!("rsa.pub.pem"), None, hour).expect("a key");
         let forged = signed(Algorithm::HS256, r#"{"username":"root","revision":9}"#, include_bytes!("../../tests/keys/rsa.pub.pem"));
-        assert_eq!(rsa.read(&forged), None);
+        assert_eq!(rsa.verify(&forged), None);
         for text in ["", ".", "..", "a.b.c", "a.1"] {
-            assert_eq!(jwt.read(text), None, "{text:?}");
+            assert_eq!(jwt.verify(text), None, "{text:?}");
         }
     }
 }

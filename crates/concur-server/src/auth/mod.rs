@@ -1,32 +1,33 @@
-//! Authentication: passwords, tokens and certificates, in front of the store's users and roles.
+//! Authentication by password, token or certificate, for the store's users and roles.
 //!
-//! The store decides what a user may do ([`concur_kv::Auth`]); this module finds out who the user is. A request's credentials are a token
-//! in its metadata, or the name in its connection's certificate. The [`Authority`] turns them into an [`Asker`], which travels to the store
-//! with the command or read. While auth is off, the node ignores credentials.
+//! This module identifies the user, and the store checks permissions ([`concur_kv::Auth`]). A request's credentials are a token in its
+//! metadata or the name in its connection's certificate. The [`Authenticator`] resolves them to an [`Account`], which accompanies the
+//! command or read to the store. While auth is disabled, credentials are ignored.
 //!
-//! **Passwords** (`passwords.rs`) are kept as bcrypt hashes, made and compared off the node's thread, few at a time.
+//! **Passwords** (`passwords.rs`) are stored as bcrypt hashes. Hashing and verification run on blocking threads, with bounded concurrency.
 //!
-//! **Simple tokens** are sixteen random letters and a number. Authenticating is a command, by which every node learns a digest of the token
-//! ([`Known`]), so every node accepts it. A node drops a token that it has not seen for its time to live, when the user is deleted or
-//! changes the password, and when the process ends; the client then authenticates again. A node that does not know a token catches up with
-//! the others once before it refuses it.
+//! **Simple tokens** are sixteen random characters and a number. Authentication is a replicated command that gives every node the token's
+//! digest ([`AuthCache`]), so every node accepts the token. A node drops a token when it is unused for its TTL, when the user is deleted or
+//! changes the password, and when the process exits. The client then authenticates again. Before a node rejects an unknown token, it
+//! catches up with the cluster once.
 //!
-//! **JWT** (`jwt.rs`): the signed token names the user and the auth revision. Nodes keep nothing, and only its expiry or a later auth
-//! revision invalidates it.
+//! **JWTs** (`jwt.rs`) are signed and carry the user and the auth revision. Nodes store nothing, and only expiry or a later auth revision
+//! invalidates a JWT.
 //!
-//! Not here: TLS, which only leaves the name of a verified certificate with the request ([`ClientName`]), and which call needs what.
+//! TLS is handled elsewhere and only attaches the name of a verified certificate to the request ([`ClientName`]). The frontends define
+//! which permission each call requires.
 
 mod jwt;
 mod options;
 mod passwords;
-mod ring_crypto;
+mod ring_provider;
 
-pub use crate::handle::{Known, TOKEN_TTL};
+pub use crate::handle::{AuthCache, TOKEN_TTL};
 pub use options::{AuthOptions, AuthOptionsError};
 
 use std::time::Instant;
 
-use concur_kv::{Asker, AuthRevision};
+use concur_kv::{Account, AuthRevision};
 use http::Extensions;
 use ring::rand::{SecureRandom, SystemRandom};
 use tonic::Status;
@@ -34,16 +35,16 @@ use tonic::metadata::MetadataMap;
 
 use concur_tls::ClientName;
 
-use crate::etcd::{errors, reads_all, refused};
+use crate::etcd::{errors, full_read_footprint, refusal_status};
 use crate::handle::Level;
 use crate::handle::store::StoreHandle;
 use jwt::Jwt;
-use passwords::Passwords;
+use passwords::PasswordHasher;
 
-/// Letters in front of the number of a simple token.
-const TOKEN_LETTERS: usize = 16;
+/// The number of random characters before the number in a simple token.
+const TOKEN_PREFIX_LEN: usize = 16;
 
-/// What a request presents to identify its sender.
+/// The token and the certificate name that a request presents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Credentials {
     token: Option<String>,
@@ -51,101 +52,105 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// As etcd reads them: a token in `token`, else in `authorization`; else the certificate, unless a gateway passes the request on
-    /// for somebody else.
-    pub(crate) fn of(metadata: &MetadataMap, extensions: &Extensions) -> Self {
-        let shown = metadata.get("token").or_else(|| metadata.get("authorization"));
-        let token = shown.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        let passed_on = metadata.contains_key("grpcgateway-accept");
-        let common_name = extensions.get::<ClientName>().filter(|_| !passed_on).cloned();
+    /// Reads credentials as etcd does: the `token` header, then `authorization`, then the certificate. The certificate is ignored if a
+    /// gateway forwarded the request.
+    pub(crate) fn from_request(metadata: &MetadataMap, extensions: &Extensions) -> Self {
+        let credentials = metadata.get("token").or_else(|| metadata.get("authorization"));
+        let token = credentials.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        let via_gateway = metadata.contains_key("grpcgateway-accept");
+        let common_name = extensions.get::<ClientName>().filter(|_| !via_gateway).cloned();
         Self { token, common_name }
     }
 }
 
-/// How tokens are made and read.
+/// The kind of token that the node issues and verifies.
 #[derive(Debug)]
-enum Tokens {
+enum TokenProvider {
     Simple,
     Jwt(Box<Jwt>),
 }
 
 /// Identifies the user of a request, and authenticates users.
 #[derive(Debug)]
-pub struct Authority {
-    tokens: Tokens,
-    passwords: Passwords,
+pub struct Authenticator {
+    tokens: TokenProvider,
+    passwords: PasswordHasher,
 }
 
-impl Default for Authority {
+impl Default for Authenticator {
     fn default() -> Self {
-        Self { tokens: Tokens::Simple, passwords: Passwords::new(options::BCRYPT_COST) }
+        Self { tokens: TokenProvider::Simple, passwords: PasswordHasher::new(options::BCRYPT_COST) }
     }
 }
 
-/// A token for a user, and what must be decided before it is valid.
-pub(crate) struct Fresh {
+/// A new token, with the digest that must be committed before it is valid.
+pub(crate) struct IssuedToken {
     pub(crate) token: String,
-    /// The digest that every node must learn, if this kind of token needs one.
+    /// The digest to replicate. Only simple tokens have one.
     pub(crate) digest: Option<[u8; 32]>,
 }
 
-impl Authority {
-    /// As the options say; reads the keys that they name.
+impl Authenticator {
+    /// Creates an authenticator, loading the key files that the options name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the options are malformed or a key is unreadable or invalid.
     pub fn new(options: &AuthOptions) -> Result<Self, AuthOptionsError> {
-        let tokens = options.tokens()?.map_or(Tokens::Simple, |jwt| Tokens::Jwt(Box::new(jwt)));
-        Ok(Self { tokens, passwords: Passwords::new(options.bcrypt_cost) })
+        let tokens = options.load_jwt()?.map_or(TokenProvider::Simple, |jwt| TokenProvider::Jwt(Box::new(jwt)));
+        Ok(Self { tokens, passwords: PasswordHasher::new(options.bcrypt_cost) })
     }
 
-    /// The user that these credentials identify. Called only while auth is on at this node.
-    pub(crate) async fn asker(&self, store: &StoreHandle, shown: &Credentials, deadline: Instant) -> Result<Asker, Status> {
-        let known = store.pulse().auth();
-        let user = |name: String| Asker::User { name, revision: known.revision() };
-        match (&shown.token, &shown.common_name, &self.tokens) {
-            (Some(token), _, Tokens::Jwt(jwt)) => jwt.read(token).ok_or_else(|| errors::INVALID_AUTH_TOKEN.into()),
-            (Some(token), _, Tokens::Simple) => simple(store, token, deadline).await.map(user),
+    /// Resolves credentials to a user. Called only while auth is enabled on this node.
+    pub(crate) async fn identify(&self, store: &StoreHandle, credentials: &Credentials, deadline: Instant) -> Result<Account, Status> {
+        let cache = store.serving_state().auth();
+        let user = |name: String| Account::User { name, revision: cache.revision() };
+        match (&credentials.token, &credentials.common_name, &self.tokens) {
+            (Some(token), _, TokenProvider::Jwt(jwt)) => jwt.verify(token).ok_or_else(|| errors::INVALID_AUTH_TOKEN.into()),
+            (Some(token), _, TokenProvider::Simple) => resolve_simple_token(store, token, deadline).await.map(user),
             (None, Some(ClientName(name)), _) => Ok(user(name.to_string())),
-            (None, None, _) => Ok(Asker::Nobody),
+            (None, None, _) => Ok(Account::Nobody),
         }
     }
 
-    /// A token for a user whose password was checked at a revision.
-    pub(crate) async fn token(&self, user: &str, revision: AuthRevision) -> Result<Fresh, Status> {
+    /// Issues a token for a user whose password was verified at `revision`.
+    pub(crate) async fn issue_token(&self, user: &str, revision: AuthRevision) -> Result<IssuedToken, Status> {
         match &self.tokens {
-            Tokens::Jwt(jwt) => Ok(Fresh { token: jwt.sign(user, revision).await?, digest: None }),
-            Tokens::Simple => {
-                let token = format!("{}.{revision}", random_letters()?);
+            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision).await?, digest: None }),
+            TokenProvider::Simple => {
+                let token = format!("{}.{revision}", random_prefix()?);
                 let digest = digest(&token);
-                Ok(Fresh { token, digest: Some(digest) })
+                Ok(IssuedToken { token, digest: Some(digest) })
             }
         }
     }
 
-    pub(crate) fn passwords(&self) -> &Passwords {
+    pub(crate) fn passwords(&self) -> &PasswordHasher {
         &self.passwords
     }
 }
 
-/// The user of a simple token. A node that does not know the token may just lag behind the one that assigned it.
-async fn simple(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, Status> {
+/// Resolves a simple token to its user. An unknown token is checked again with a strong read, because this node may lag behind the issuer.
+async fn resolve_simple_token(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, Status> {
     let invalid = || errors::INVALID_AUTH_TOKEN.into();
-    let numbered = token.rsplit_once('.').is_some_and(|(letters, number)| !letters.is_empty() && number.parse::<u64>().is_ok());
-    if !numbered {
+    let is_well_formed = token.rsplit_once('.').is_some_and(|(letters, number)| !letters.is_empty() && number.parse::<u64>().is_ok());
+    if !is_well_formed {
         return Err(invalid());
     }
     let digest = digest(token);
-    if let Some(user) = store.pulse().auth().user_of(&digest) {
+    if let Some(user) = store.serving_state().auth().user_of(&digest) {
         return Ok(user);
     }
-    let pulse = store.pulse().clone();
-    let look = move |kv: &concur_kv::Kv| {
-        pulse.auth().observe(kv.auth());
-        pulse.auth().user_of(&digest)
+    let state = store.serving_state().clone();
+    let lookup = move |kv: &concur_kv::Kv| {
+        state.auth().observe(kv.auth());
+        state.auth().user_of(&digest)
     };
-    let user = store.read(Level::Strong, reads_all(), deadline, look).await.map_err(refused)?;
+    let user = store.read(Level::Strong, full_read_footprint(), deadline, lookup).await.map_err(refusal_status)?;
     user.ok_or_else(invalid)
 }
 
-/// What nodes keep of a token. The digest does not reveal the token.
+/// The SHA-256 of a token, which nodes store instead of the token itself.
 fn digest(token: &str) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
     let mut bytes = [0; 32];
@@ -153,15 +158,15 @@ fn digest(token: &str) -> [u8; 32] {
     bytes
 }
 
-fn random_letters() -> Result<String, Status> {
+fn random_prefix() -> Result<String, Status> {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    let (random, mut letters) = (SystemRandom::new(), String::with_capacity(TOKEN_LETTERS));
-    while letters.len() < TOKEN_LETTERS {
-        let mut bytes = [0; TOKEN_LETTERS];
-        random.fill(&mut bytes).map_err(|_| Status::internal("concur: the operating system gives no random numbers"))?;
-        // Bytes beyond the last multiple of the alphabet's length are skipped, or some letters would be more likely.
-        let fair = bytes.iter().filter(|&&byte| usize::from(byte) < LETTERS.len() * 4);
-        letters.extend(fair.take(TOKEN_LETTERS - letters.len()).map(|&byte| char::from(LETTERS[usize::from(byte) % LETTERS.len()])));
+    let (random, mut letters) = (SystemRandom::new(), String::with_capacity(TOKEN_PREFIX_LEN));
+    while letters.len() < TOKEN_PREFIX_LEN {
+        let mut bytes = [0; TOKEN_PREFIX_LEN];
+        random.fill(&mut bytes).map_err(|_| Status::internal("concur: the operating system's random number generator failed"))?;
+        // Skip bytes above the largest multiple of the alphabet's size, to avoid modulo bias.
+        let unbiased = bytes.iter().filter(|&&byte| usize::from(byte) < LETTERS.len() * 4);
+        letters.extend(unbiased.take(TOKEN_PREFIX_LEN - letters.len()).map(|&byte| char::from(LETTERS[usize::from(byte) % LETTERS.len()])));
     }
     Ok(letters)
 }
@@ -171,26 +176,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_shows_its_token_or_else_its_certificate() {
+    fn credentials_come_from_token_or_certificate() {
         let (mut metadata, mut extensions) = (MetadataMap::new(), Extensions::new());
-        assert_eq!(Credentials::of(&metadata, &extensions), Credentials::default());
+        assert_eq!(Credentials::from_request(&metadata, &extensions), Credentials::default());
         let name = ClientName("alice".into());
         extensions.insert(name.clone());
-        let certified = Credentials { token: None, common_name: Some(name) };
-        assert_eq!(Credentials::of(&metadata, &extensions), certified);
+        let from_certificate = Credentials { token: None, common_name: Some(name) };
+        assert_eq!(Credentials::from_request(&metadata, &extensions), from_certificate);
         metadata.insert("authorization", "second".parse().expect("a value"));
-        assert_eq!(Credentials::of(&metadata, &extensions).token.as_deref(), Some("second"));
+        assert_eq!(Credentials::from_request(&metadata, &extensions).token.as_deref(), Some("second"));
         metadata.insert("token", "first".parse().expect("a value"));
-        assert_eq!(Credentials::of(&metadata, &extensions).token.as_deref(), Some("first"));
-        let mut passed_on = MetadataMap::new();
-        passed_on.insert("grpcgateway-accept", "*/*".parse().expect("a value"));
-        assert_eq!(Credentials::of(&passed_on, &extensions), Credentials::default(), "the gateway's certificate is nobody's");
+        assert_eq!(Credentials::from_request(&metadata, &extensions).token.as_deref(), Some("first"));
+        let mut via_gateway = MetadataMap::new();
+        via_gateway.insert("grpcgateway-accept", "*/*".parse().expect("a value"));
+        assert_eq!(
+            Credentials::from_request(&via_gateway, &extensions),
+            Credentials::default(),
+            "the gateway's certificate identifies no user"
+        );
     }
 
     #[test]
-    fn token_letters_are_alphabetic_and_random() {
-        let (a, b) = (random_letters().expect("letters"), random_letters().expect("letters"));
-        assert!(a.len() == TOKEN_LETTERS && a.bytes().all(|byte| byte.is_ascii_alphabetic()), "{a}");
+    fn token_prefix_is_alphabetic_and_random() {
+        let (a, b) = (random_prefix().expect("letters"), random_prefix().expect("letters"));
+        assert!(a.len() == TOKEN_PREFIX_LEN && a.bytes().all(|byte| byte.is_ascii_alphabetic()), "{a}");
         assert_ne!(a, b);
     }
 }

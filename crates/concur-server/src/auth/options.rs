@@ -1,4 +1,4 @@
-//! How tokens are made, as `--auth-token` says in etcd's words: `simple`, or `jwt` with its keys.
+//! Token and password options. `--auth-token` has etcd's syntax: `simple`, or `jwt` with its keys.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,17 +14,17 @@ pub(super) const BCRYPT_COST: u32 = 10;
 /// The default lifetime of a JWT.
 const JWT_TTL: Duration = Duration::from_secs(300);
 
-/// The sign-methods.
-const SERVED: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 and HS512";
+/// The supported values of `sign-method`.
+const SIGN_METHODS: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 and HS512";
 
 /// A node's options for passwords and tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthOptions {
     /// `simple`, or `jwt,sign-method=NAME` with `priv-key=FILE`, `pub-key=FILE`, `ttl=DURATION`.
     pub auth_token: String,
-    /// How long a simple token lives after it was last used.
+    /// How long a simple token stays valid after its last use.
     pub token_ttl: Duration,
-    /// The cost of a hash of a password: 4 to 31, each one more doubles it.
+    /// The bcrypt cost, from 4 to 31. Each increment doubles the hashing time.
     pub bcrypt_cost: u32,
 }
 
@@ -34,16 +34,16 @@ impl Default for AuthOptions {
     }
 }
 
-/// Why the options cannot be used.
+/// An error in [`AuthOptions`].
 #[derive(Debug, thiserror::Error)]
 pub enum AuthOptionsError {
-    /// They are malformed.
-    #[error("--auth-token: {what}. Write `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`")]
-    Form {
-        /// What is wrong.
+    /// The value of `--auth-token` is malformed.
+    #[error("--auth-token: {what}. Use `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`")]
+    Syntax {
+        /// A description of the problem.
         what: String,
     },
-    /// A key cannot be read.
+    /// A key file cannot be read.
     #[error("--auth-token: {}: {source}", path.display())]
     File {
         /// The key's file.
@@ -51,29 +51,27 @@ pub enum AuthOptionsError {
         /// The I/O error.
         source: std::io::Error,
     },
-    /// A key cannot be used.
-    #[error(
-        "--auth-token: {what}. Keys are PEM and not encrypted: an RSA, EC or Ed25519 key as `openssl pkey -in FILE -out NEW` writes it"
-    )]
+    /// A key is invalid.
+    #[error("--auth-token: {what}. Keys must be unencrypted PEM: an RSA, EC or Ed25519 key as written by `openssl pkey -in FILE -out NEW`")]
     Key {
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
 }
 
 impl AuthOptions {
-    /// What reads and signs tokens, if they are JWT.
-    pub(super) fn tokens(&self) -> Result<Option<Jwt>, AuthOptionsError> {
+    /// Loads the JWT keys. Returns `None` for simple tokens.
+    pub(super) fn load_jwt(&self) -> Result<Option<Jwt>, AuthOptionsError> {
         let mut parts = self.auth_token.split(',');
         match parts.next() {
             Some("simple") => Ok(None),
-            Some("jwt") => JwtOptions::of(parts)?.jwt().map(Some),
-            kind => Err(form(format!("there are no tokens of the kind `{}`", kind.unwrap_or_default()))),
+            Some("jwt") => JwtOptions::parse(parts)?.load().map(Some),
+            kind => Err(syntax_error(format!("unknown token type `{}`", kind.unwrap_or_default()))),
         }
     }
 }
 
-/// What follows `jwt`.
+/// The options after `jwt`.
 #[derive(Default)]
 struct JwtOptions {
     method: Option<String>,
@@ -83,45 +81,51 @@ struct JwtOptions {
 }
 
 impl JwtOptions {
-    fn of<'t>(parts: impl Iterator<Item = &'t str>) -> Result<Self, AuthOptionsError> {
+    fn parse<'t>(parts: impl Iterator<Item = &'t str>) -> Result<Self, AuthOptionsError> {
         let mut options = Self::default();
         for part in parts {
-            let (name, value) = part.split_once('=').filter(|(_, value)| !value.contains('=')).ok_or_else(|| form(format!("`{part}`")))?;
-            let twice = match name {
+            let (name, value) =
+                part.split_once('=').filter(|(_, value)| !value.contains('=')).ok_or_else(|| syntax_error(format!("`{part}`")))?;
+            let is_duplicate = match name {
                 // An empty value counts as absent.
                 "pub-key" | "priv-key" | "ttl" if value.is_empty() => false,
                 "sign-method" => options.method.replace(value.to_owned()).is_some(),
                 "pub-key" => options.public.replace(value.into()).is_some(),
                 "priv-key" => options.private.replace(value.into()).is_some(),
-                "ttl" => options.ttl.replace(lifetime(value).ok_or_else(|| form(format!("`{value}` is no duration")))?).is_some(),
-                _ => return Err(form(format!("there is no option `{name}`"))),
+                "ttl" => options
+                    .ttl
+                    .replace(parse_ttl(value).ok_or_else(|| syntax_error(format!("`{value}` is not a valid duration")))?)
+                    .is_some(),
+                _ => return Err(syntax_error(format!("unknown option `{name}`"))),
             };
-            if twice {
-                return Err(form(format!("`{name}` is given twice")));
+            if is_duplicate {
+                return Err(syntax_error(format!("`{name}` is given twice")));
             }
         }
         Ok(options)
     }
 
-    fn jwt(&self) -> Result<Jwt, AuthOptionsError> {
-        let method = self.method.as_deref().ok_or_else(|| form("no sign-method is given".into()))?;
-        let algorithm: Algorithm = method.parse().map_err(|_| form(format!("the sign-method `{method}` is not served: {SERVED} are")))?;
-        let read = |path: &Option<PathBuf>| path.as_deref().map(read).transpose();
+    fn load(&self) -> Result<Jwt, AuthOptionsError> {
+        let method = self.method.as_deref().ok_or_else(|| syntax_error("sign-method is missing".into()))?;
+        let algorithm: Algorithm = method
+            .parse()
+            .map_err(|_| syntax_error(format!("the sign-method `{method}` is not supported; the supported ones are {SIGN_METHODS}")))?;
+        let read = |path: &Option<PathBuf>| path.as_deref().map(read_key_file).transpose();
         Jwt::new(algorithm, read(&self.public)?, read(&self.private)?, self.ttl.unwrap_or(JWT_TTL))
             .map_err(|what| AuthOptionsError::Key { what })
     }
 }
 
-fn form(what: String) -> AuthOptionsError {
-    AuthOptionsError::Form { what }
+fn syntax_error(what: String) -> AuthOptionsError {
+    AuthOptionsError::Syntax { what }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, AuthOptionsError> {
+fn read_key_file(path: &Path) -> Result<Vec<u8>, AuthOptionsError> {
     std::fs::read(path).map_err(|source| AuthOptionsError::File { path: path.to_owned(), source })
 }
 
-fn lifetime(text: &str) -> Option<Duration> {
-    concur_core::go_duration(text).filter(|lifetime| !lifetime.is_zero())
+fn parse_ttl(text: &str) -> Option<Duration> {
+    concur_core::parse_go_duration(text).filter(|lifetime| !lifetime.is_zero())
 }
 
 #[cfg(test)]
@@ -129,25 +133,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_options_are_refused_with_the_reason() {
-        for (text, says) in [
-            ("", "no tokens of the kind ``"),
-            ("nop", "no tokens of the kind `nop`"),
-            ("jwt", "no sign-method"),
+    fn invalid_options_are_rejected_with_a_reason() {
+        for (text, fragment) in [
+            ("", "unknown token type ``"),
+            ("nop", "unknown token type `nop`"),
+            ("jwt", "sign-method is missing"),
             ("jwt,sign-method", "`sign-method`"),
             ("jwt,sign-method=RS256,sign-method=RS256", "given twice"),
             ("jwt,sign-method=none", "sign-method `none`"),
             ("jwt,sign-method=ES512", "ES256, ES384"),
-            ("jwt,sign-method=HS256,colour=red", "no option `colour`"),
-            ("jwt,sign-method=HS256,ttl=soon", "no duration"),
+            ("jwt,sign-method=HS256,colour=red", "unknown option `colour`"),
+            ("jwt,sign-method=HS256,ttl=soon", "not a valid duration"),
             ("jwt,sign-method=HS256", "priv-key"),
             ("jwt,sign-method=HS256,pub-key=,priv-key=,ttl=", "no priv-key"),
             ("jwt,sign-method=RS256,pub-key=/nowhere", "/nowhere"),
         ] {
             let options = AuthOptions { auth_token: text.into(), ..AuthOptions::default() };
-            let error = options.tokens().expect_err(text).to_string();
-            assert!(error.contains(says), "{text}: {error}");
+            let error = options.load_jwt().expect_err(text).to_string();
+            assert!(error.contains(fragment), "{text}: {error}");
         }
-        assert!(AuthOptions::default().tokens().expect("simple tokens").is_none());
+        assert!(AuthOptions::default().load_jwt().expect("simple tokens").is_none());
     }
 }

@@ -1,7 +1,7 @@
-//! The Auth service: users, roles, and authentication.
+//! The Auth service: users, roles and authentication.
 //!
-//! The node hashes a password before it proposes the command, and checks it before it assigns a token; neither password nor token enters
-//! the log. If users or roles change between the check and the token, the node checks the password again.
+//! The node hashes a password before it proposes the command, and verifies it before it issues a token, so neither passwords nor tokens
+//! enter the log. If users or roles change between verification and issuing, the node verifies the password again.
 
 use std::time::Instant;
 
@@ -15,8 +15,8 @@ use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
-use super::{Caller, Etcd, errors, kv_error, reads_all, unexpected};
-use crate::auth::Fresh;
+use super::{Caller, Etcd, errors, full_read_footprint, kv_error, unexpected_reply};
+use crate::auth::IssuedToken;
 use crate::handle::Level;
 use crate::metrics::Call;
 
@@ -51,7 +51,7 @@ service! {
     role_revoke_permission RoleRevokePermission AuthRoleRevokePermissionRequest AuthRoleRevokePermissionResponse do_role_revoke;
 }
 
-/// The calls that are a command each, once their request is read.
+/// Defines the handlers whose request maps to a single command.
 macro_rules! changes {
     ($($answer:ident $call:ident $request:ident $response:ident |$message:pat_param| $command:expr;)*) => {
         impl Etcd {
@@ -76,7 +76,7 @@ changes! {
     do_role_add RoleAdd AuthRoleAddRequest AuthRoleAddResponse |m| AuthCommand::RoleAdd { name: m.name };
     do_role_delete RoleDelete AuthRoleDeleteRequest AuthRoleDeleteResponse |m| AuthCommand::RoleDelete { name: m.role };
     do_role_grant RoleGrantPermission AuthRoleGrantPermissionRequest AuthRoleGrantPermissionResponse
-        |m| AuthCommand::RoleGrantPermission { name: m.name, permission: m.perm.map(permission).transpose()? };
+        |m| AuthCommand::RoleGrantPermission { name: m.name, permission: m.perm.map(permission_from_proto).transpose()? };
     do_role_revoke RoleRevokePermission AuthRoleRevokePermissionRequest AuthRoleRevokePermissionResponse
         |m| AuthCommand::RoleRevokePermission { name: m.role, key: m.key, range_end: m.range_end };
 }
@@ -85,7 +85,7 @@ impl Etcd {
     async fn change_users(&self, command: AuthCommand, caller: &Caller) -> Result<Option<pb::ResponseHeader>, Status> {
         match self.execute(Command::Auth(command), caller).await? {
             Reply::Done { revision } => Ok(self.header(revision)),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -93,7 +93,7 @@ impl Etcd {
         let caller = self.caller(Call::UserAdd, &request).await?;
         let pb::AuthUserAddRequest { name, password, options, .. } = request.into_inner();
         let no_password = options.is_some_and(|options| options.no_password);
-        let password = if no_password { Bytes::new() } else { self.authority.passwords().hash(password).await? };
+        let password = if no_password { Bytes::new() } else { self.authenticator.passwords().hash(password).await? };
         let header = self.change_users(AuthCommand::UserAdd { name, password, no_password }, &caller).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
@@ -105,9 +105,9 @@ impl Etcd {
         let caller = self.caller(Call::UserChangePassword, &request).await?;
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
         let password = match password {
-            // A hash that the client made is stored as it is.
-            password if password.is_empty() => decoded(&hashed_password)?,
-            password => self.authority.passwords().hash(password).await?,
+            // A hash that the client computed is stored unchanged.
+            password if password.is_empty() => decode_password_hash(&hashed_password)?,
+            password => self.authenticator.passwords().hash(password).await?,
         };
         let header = self.change_users(AuthCommand::UserChangePassword { name, password }, &caller).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
@@ -118,19 +118,20 @@ impl Etcd {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         loop {
             let user = name.clone();
-            let look = move |kv: &concur_kv::Kv| (kv.auth().password_of(&user), kv.revision());
-            let (password_of, mut revision) = self.read(Level::Strong, reads_all(), &caller, look).await?;
-            let (hash, at) = password_of.map_err(kv_error)?;
-            if !self.authority.passwords().matches(password.clone(), hash).await? {
+            let read_password = move |kv: &concur_kv::Kv| (kv.auth().password_of(&user), kv.revision());
+            let (stored_hash, mut revision) = self.read(Level::Strong, full_read_footprint(), &caller, read_password).await?;
+            let (hash, at_revision) = stored_hash.map_err(kv_error)?;
+            if !self.authenticator.passwords().matches(password.clone(), hash).await? {
                 return Err(errors::AUTH_FAILED.into());
             }
-            let Fresh { token, digest } = self.authority.token(&name, at).await?;
+            let IssuedToken { token, digest } = self.authenticator.issue_token(&name, at_revision).await?;
             if let Some(digest) = digest {
-                let assign = AuthCommand::Authenticate { user: name.clone(), token: Bytes::copy_from_slice(&digest), revision: at };
+                let assign =
+                    AuthCommand::Authenticate { user: name.clone(), token: Bytes::copy_from_slice(&digest), revision: at_revision };
                 match self.execute(Command::Auth(assign).by_node(), &caller).await {
-                    Ok(Reply::Done { revision: at }) => revision = at,
-                    Ok(_) => return Err(unexpected()),
-                    Err(status) if is_old(&status) && Instant::now() < caller.deadline => continue,
+                    Ok(Reply::Done { revision: at_revision }) => revision = at_revision,
+                    Ok(_) => return Err(unexpected_reply()),
+                    Err(status) if is_stale_auth_revision(&status) && Instant::now() < caller.deadline => continue,
                     Err(status) => return Err(status),
                 }
             }
@@ -140,61 +141,61 @@ impl Etcd {
 
     async fn do_auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Result<Response<pb::AuthStatusResponse>, Status> {
         let caller = self.caller(Call::AuthStatus, &request).await?;
-        match self.ask(Query::AuthStatus, Level::Strong, &caller).await? {
+        match self.query(Query::AuthStatus, Level::Strong, &caller).await? {
             Answer::Auth(AuthStatus { revision, enabled, auth_revision }) => {
                 Ok(Response::new(pb::AuthStatusResponse { header: self.header(revision), enabled, auth_revision: auth_revision.0 }))
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
     async fn do_user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Result<Response<pb::AuthUserGetResponse>, Status> {
         let caller = self.caller(Call::UserGet, &request).await?;
-        let (revision, roles) = self.names(Query::User { name: request.into_inner().name }, &caller).await?;
+        let (revision, roles) = self.query_names(Query::User { name: request.into_inner().name }, &caller).await?;
         Ok(Response::new(pb::AuthUserGetResponse { header: self.header(revision), roles }))
     }
 
     async fn do_user_list(&self, request: Request<pb::AuthUserListRequest>) -> Result<Response<pb::AuthUserListResponse>, Status> {
         let caller = self.caller(Call::UserList, &request).await?;
-        let (revision, users) = self.names(Query::Users, &caller).await?;
+        let (revision, users) = self.query_names(Query::Users, &caller).await?;
         Ok(Response::new(pb::AuthUserListResponse { header: self.header(revision), users }))
     }
 
     async fn do_role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
         let caller = self.caller(Call::RoleGet, &request).await?;
-        match self.ask(Query::Role { name: request.into_inner().role }, Level::Strong, &caller).await? {
+        match self.query(Query::Role { name: request.into_inner().role }, Level::Strong, &caller).await? {
             Answer::Role { revision, permissions } => {
-                let perm = permissions.into_iter().map(wire_permission).collect();
+                let perm = permissions.into_iter().map(permission_to_proto).collect();
                 Ok(Response::new(pb::AuthRoleGetResponse { header: self.header(revision), perm }))
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
     async fn do_role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Result<Response<pb::AuthRoleListResponse>, Status> {
         let caller = self.caller(Call::RoleList, &request).await?;
-        let (revision, roles) = self.names(Query::Roles, &caller).await?;
+        let (revision, roles) = self.query_names(Query::Roles, &caller).await?;
         Ok(Response::new(pb::AuthRoleListResponse { header: self.header(revision), roles }))
     }
 
-    async fn names(&self, query: Query, caller: &Caller) -> Result<(Revision, Vec<String>), Status> {
-        match self.ask(query, Level::Strong, caller).await? {
+    async fn query_names(&self, query: Query, caller: &Caller) -> Result<(Revision, Vec<String>), Status> {
+        match self.query(query, Level::Strong, caller).await? {
             Answer::Names { revision, names } => Ok((revision, names)),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 }
 
-fn is_old(status: &Status) -> bool {
+fn is_stale_auth_revision(status: &Status) -> bool {
     status.message() == errors::AUTH_OLD_REVISION.text
 }
 
-fn decoded(hash: &str) -> Result<Bytes, Status> {
+fn decode_password_hash(hash: &str) -> Result<Bytes, Status> {
     STANDARD.decode(hash).map(Bytes::from).map_err(|_| kv_error(KvError::NoPasswordUser))
 }
 
 #[allow(clippy::result_large_err)]
-fn permission(permission: PbPermission) -> Result<Permission, Status> {
+fn permission_from_proto(permission: PbPermission) -> Result<Permission, Status> {
     let access = match Type::try_from(permission.perm_type) {
         Ok(Type::Read) => Access::Read,
         Ok(Type::Write) => Access::Write,
@@ -204,7 +205,7 @@ fn permission(permission: PbPermission) -> Result<Permission, Status> {
     Ok(Permission { access, key: permission.key, range_end: permission.range_end })
 }
 
-fn wire_permission(permission: Permission) -> PbPermission {
+fn permission_to_proto(permission: Permission) -> PbPermission {
     let kind = match permission.access {
         Access::Read => Type::Read,
         Access::Write => Type::Write,

@@ -1,8 +1,8 @@
-//! Converts between etcd's messages and the store's commands, queries and answers.
+//! Converts between etcd's protobuf messages and the store's commands, queries and replies.
 //!
-//! Only this module takes requests apart. It does not repeat the store's checks (an empty key, a duplicate one), except where a request can
-//! also be wrong in a way that the store's types cannot express (an unknown sort order, an empty operation). There it checks everything
-//! first, in etcd's order.
+//! Only this module destructures requests. It leaves validation to the store (empty or duplicate keys), except for requests that can also
+//! be invalid in ways that the store's types cannot express (an unknown sort order, an empty operation). Those it validates completely, in
+//! etcd's order.
 
 use concur_kv as store;
 use concur_kv::{KvError, LeaseId, Revision};
@@ -14,7 +14,7 @@ use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
 use pb::response_op::Response;
 
-/// Checks a range that etcd's API asks for.
+/// Validates a range request.
 pub(crate) fn check_range(range: &pb::RangeRequest) -> Result<(), KvError> {
     if range.key.is_empty() {
         return Err(KvError::EmptyKey);
@@ -25,10 +25,10 @@ pub(crate) fn check_range(range: &pb::RangeRequest) -> Result<(), KvError> {
     Ok(())
 }
 
-/// Checks a transaction that etcd's API asks for. The store finds duplicate writes.
+/// Validates a transaction request. The store detects duplicate writes.
 pub(crate) fn check_txn(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), KvError> {
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let left = ops_max.checked_sub(longest).ok_or(KvError::TooManyOps)?;
+    let nested_ops_max = ops_max.checked_sub(longest).ok_or(KvError::TooManyOps)?;
     if txn.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(KvError::EmptyKey);
     }
@@ -37,7 +37,7 @@ pub(crate) fn check_txn(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), KvEr
         Request::RequestPut(put) => store::check(&store::Command::Put(self::put(put.clone())), ops_max),
         Request::RequestDeleteRange(delete) if delete.key.is_empty() => Err(KvError::EmptyKey),
         Request::RequestDeleteRange(_) => Ok(()),
-        Request::RequestTxn(inner) => check_txn(inner, left),
+        Request::RequestTxn(inner) => check_txn(inner, nested_ops_max),
     })
 }
 
@@ -104,8 +104,8 @@ fn op(op: pb::RequestOp) -> Result<store::Op, KvError> {
     })
 }
 
-// The named target decides; what it is compared with is zero or empty unless the union gives that very field. A target that does not exist
-// compares as equal, and a result that does not exist always holds, as in etcd. But a compare of values never holds for a missing key.
+// `target` selects the field. The operand is zero or empty unless the union holds that same field. As in etcd, an unknown target compares
+// as equal and an unknown result is always true, except that a value comparison is always false for a missing key.
 fn compare(compare: pb::Compare) -> store::Compare {
     use store::Relation::{Equal, Greater, Less, NotEqual};
     let relation = match CompareResult::try_from(compare.result) {
@@ -117,21 +117,21 @@ fn compare(compare: pb::Compare) -> store::Compare {
     };
     let target = CompareTarget::try_from(compare.target).ok();
     let (relation, target) = match (relation, target) {
-        (Some(relation), Some(target)) => (relation, compared_with(target, compare.target_union)),
-        (None, Some(CompareTarget::Value)) => HOLDS_IF_THERE,
-        (None | Some(Equal), _) => HOLDS,
-        (Some(_), None) => HOLDS_NEVER,
+        (Some(relation), Some(target)) => (relation, compare_target(target, compare.target_union)),
+        (None, Some(CompareTarget::Value)) => TRUE_IF_KEY_EXISTS,
+        (None | Some(Equal), _) => ALWAYS_TRUE,
+        (Some(_), None) => ALWAYS_FALSE,
     };
     store::Compare { key: compare.key, range_end: compare.range_end, relation, target }
 }
 
-/// Versions are 1 and more, and 0 where there is no key.
-const HOLDS: (store::Relation, store::Target) = (store::Relation::Greater, store::Target::Version(-1));
-const HOLDS_IF_THERE: (store::Relation, store::Target) = (store::Relation::Greater, store::Target::Version(0));
-const HOLDS_NEVER: (store::Relation, store::Target) = (store::Relation::Less, store::Target::Version(0));
+/// Versions start at 1, and a missing key has version 0.
+const ALWAYS_TRUE: (store::Relation, store::Target) = (store::Relation::Greater, store::Target::Version(-1));
+const TRUE_IF_KEY_EXISTS: (store::Relation, store::Target) = (store::Relation::Greater, store::Target::Version(0));
+const ALWAYS_FALSE: (store::Relation, store::Target) = (store::Relation::Less, store::Target::Version(0));
 
-fn compared_with(target: CompareTarget, given: Option<TargetUnion>) -> store::Target {
-    match (target, given) {
+fn compare_target(target: CompareTarget, operand: Option<TargetUnion>) -> store::Target {
+    match (target, operand) {
         (CompareTarget::Version, Some(TargetUnion::Version(n))) => store::Target::Version(n),
         (CompareTarget::Version, _) => store::Target::Version(0),
         (CompareTarget::Create, Some(TargetUnion::CreateRevision(n))) => store::Target::Create(Revision(n)),
@@ -160,31 +160,31 @@ fn key_values(kvs: Vec<store::KeyValue>) -> Vec<mvccpb::KeyValue> {
     kvs.into_iter().map(key_value).collect()
 }
 
-pub(crate) fn put_reply(header: Option<pb::ResponseHeader>, reply: store::PutReply) -> pb::PutResponse {
+pub(crate) fn put_response(header: Option<pb::ResponseHeader>, reply: store::PutReply) -> pb::PutResponse {
     pb::PutResponse { header, prev_kv: reply.prev_kv.map(key_value) }
 }
 
-pub(crate) fn delete_reply(header: Option<pb::ResponseHeader>, reply: store::DeleteReply) -> pb::DeleteRangeResponse {
+pub(crate) fn delete_response(header: Option<pb::ResponseHeader>, reply: store::DeleteReply) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse { header, deleted: reply.deleted as i64, prev_kvs: key_values(reply.prev_kvs) }
 }
 
-pub(crate) fn range_answer(header: Option<pb::ResponseHeader>, answer: store::RangeAnswer) -> pb::RangeResponse {
+pub(crate) fn range_response(header: Option<pb::ResponseHeader>, answer: store::RangeAnswer) -> pb::RangeResponse {
     pb::RangeResponse { header, kvs: key_values(answer.kvs), more: answer.more, count: answer.count as i64 }
 }
 
-pub(crate) fn txn_reply(header: Option<pb::ResponseHeader>, reply: store::TxnReply) -> pb::TxnResponse {
-    pb::TxnResponse { header, succeeded: reply.succeeded, responses: reply.replies.into_iter().map(op_reply).collect() }
+pub(crate) fn txn_response(header: Option<pb::ResponseHeader>, reply: store::TxnReply) -> pb::TxnResponse {
+    pb::TxnResponse { header, succeeded: reply.succeeded, responses: reply.replies.into_iter().map(op_response).collect() }
 }
 
-// Inside a transaction a header carries the revision and nothing else.
-fn op_reply(reply: store::OpReply) -> pb::ResponseOp {
-    let at = |revision: Revision| Some(pb::ResponseHeader { revision: revision.0, ..Default::default() });
+// Inside a transaction, a header carries only the revision.
+fn op_response(reply: store::OpReply) -> pb::ResponseOp {
+    let header_at = |revision: Revision| Some(pb::ResponseHeader { revision: revision.0, ..Default::default() });
     pb::ResponseOp {
         response: Some(match reply {
-            store::OpReply::Range(range) => Response::ResponseRange(range_answer(at(range.revision), range)),
-            store::OpReply::Put(put) => Response::ResponsePut(put_reply(at(put.revision), put)),
-            store::OpReply::DeleteRange(delete) => Response::ResponseDeleteRange(delete_reply(at(delete.revision), delete)),
-            store::OpReply::Txn(txn) => Response::ResponseTxn(txn_reply(at(Revision(0)), txn)),
+            store::OpReply::Range(range) => Response::ResponseRange(range_response(header_at(range.revision), range)),
+            store::OpReply::Put(put) => Response::ResponsePut(put_response(header_at(put.revision), put)),
+            store::OpReply::DeleteRange(delete) => Response::ResponseDeleteRange(delete_response(header_at(delete.revision), delete)),
+            store::OpReply::Txn(txn) => Response::ResponseTxn(txn_response(header_at(Revision(0)), txn)),
         }),
     }
 }

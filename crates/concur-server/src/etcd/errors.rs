@@ -1,15 +1,14 @@
-//! The errors that etcd's clients expect: the code and the exact text, which they compare.
+//! etcd's error codes and exact texts, which its clients compare, and conversions to them.
 //!
-//! The table is a fact of etcd's API, as of 3.7.3. Conversions from refusals of the state machine and of the replica stand with the
-//! services that need them.
+//! The table matches etcd 3.7.3. Conversions that only one service needs are in that service's module.
 
-use crate::handle::store::Refusal;
+use crate::handle::store::StoreRequestError;
 use crate::handle::{Refused, TokenRefused};
-use crate::watch::{Ended, NotCreated};
+use crate::watch::{CreateError, StreamEndReason};
 use concur_kv::{KvError, Oversized};
 use tonic::{Code, Status};
 
-/// A refusal that etcd's clients know.
+/// An error that etcd's clients recognise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EtcdError {
     /// The status code.
@@ -30,7 +29,7 @@ macro_rules! table {
             #[doc = concat!("`", $text, "`")]
             pub const $name: EtcdError = EtcdError { code: Code::$code, text: $text };
         )*
-        /// Every refusal of the table.
+        /// Every error in the table.
         pub const ALL: &[EtcdError] = &[$($name),*];
     };
 }
@@ -101,18 +100,18 @@ table! {
     DEADLINE_EXCEEDED DeadlineExceeded "etcdserver: context deadline exceeded";
 }
 
-/// Rewords the error for an undecodable message as clients know it. An oversized message gets the text of gRPC's Go library; one nested too
-/// deep, always a transaction, gets "too many operations". Other errors stay unchanged.
-pub(crate) fn of_a_message(status: Status) -> Status {
+/// Translates a message decoding error to the text that clients expect. An oversized message gets grpc-go's text. A message nested too
+/// deeply, which is always a transaction, gets "too many operations". Other errors are unchanged.
+pub(crate) fn translate_decode_error(status: Status) -> Status {
     if status.code() == Code::Internal && status.message().contains("recursion limit reached") {
         return TOO_MANY_OPS.into();
     }
     let sizes = || {
-        let told = status.message().strip_prefix("Error, decoded message length too large: found ")?;
-        let (found, limit) = told.split_once(" bytes, the limit is: ")?;
+        let details = status.message().strip_prefix("Error, decoded message length too large: found ")?;
+        let (found, limit) = details.split_once(" bytes, the limit is: ")?;
         Some((found.to_owned(), limit.strip_suffix(" bytes")?.to_owned()))
     };
-    let inflated = status.message().strip_prefix("Error decompressing: size limit, of ").and_then(|told| told.split_once(" bytes"));
+    let inflated = status.message().strip_prefix("Error decompressing: size limit, of ").and_then(|details| details.split_once(" bytes"));
     if let Some((limit, _)) = inflated {
         return Status::resource_exhausted(format!("grpc: received message after decompression larger than max {limit}"));
     }
@@ -122,8 +121,8 @@ pub(crate) fn of_a_message(status: Status) -> Status {
     }
 }
 
-/// Formats an error as a watch's cancel reason, the way etcd's library prints a status.
-pub(crate) fn in_a_watch(status: &Status) -> String {
+/// Formats a status as a watch's cancel reason, the way grpc-go prints it.
+pub(crate) fn format_cancel_reason(status: &Status) -> String {
     let code = match status.code() {
         Code::InvalidArgument => "InvalidArgument",
         Code::Unauthenticated => "Unauthenticated",
@@ -135,53 +134,53 @@ pub(crate) fn in_a_watch(status: &Status) -> String {
     format!("rpc error: code = {code} desc = {}", status.message())
 }
 
-/// The reason that a stream gets when a watch is not created.
-pub(crate) fn not_watched(why: &NotCreated) -> String {
-    match why {
-        NotCreated::NoRevision => COMPACTED.text.to_owned(),
-        NotCreated::TooMany => TOO_MANY_REQUESTS.text.to_owned(),
-        NotCreated::Denied(error) => in_a_watch(&kv_error(*error)),
-        why => why.to_string(),
+/// The cancel reason for a watch that could not be created.
+pub(crate) fn watch_creation_reason(reason: &CreateError) -> String {
+    match reason {
+        CreateError::NoRevision => COMPACTED.text.to_owned(),
+        CreateError::TooMany => TOO_MANY_REQUESTS.text.to_owned(),
+        CreateError::Denied(error) => format_cancel_reason(&kv_error(*error)),
+        reason => reason.to_string(),
     }
 }
 
 /// The status with which the node ends a watch stream.
-pub(crate) fn ended(why: Ended) -> Status {
-    match why {
-        Ended::NoLeader => NO_LEADER.into(),
-        Ended::Stopped => STOPPED.into(),
-        Ended::TooMany => TOO_MANY_REQUESTS.into(),
-        Ended::Unread { code, why } => Status::new(Code::from(code), why),
+pub(crate) fn watch_end_status(reason: StreamEndReason) -> Status {
+    match reason {
+        StreamEndReason::NoLeader => NO_LEADER.into(),
+        StreamEndReason::Stopped => STOPPED.into(),
+        StreamEndReason::TooMany => TOO_MANY_REQUESTS.into(),
+        StreamEndReason::InvalidRequest { code, message: reason } => Status::new(Code::from(code), reason),
     }
 }
 
-/// What clients read when a request with a token is refused. `otherwise` says it for what is refused without one too.
-pub(crate) fn token_refused(why: TokenRefused, otherwise: impl FnOnce(Refused) -> Status) -> Status {
-    match why {
-        TokenRefused::Refused(why) => otherwise(why),
-        TokenRefused::OtherHistory(why) => Status::data_loss(why.to_string()),
-        TokenRefused::TooEarly => Status::unimplemented(why.to_string()),
+/// The status for a rejected request with a read token. `convert_refusal` handles the rejections that are unrelated to the token.
+pub(crate) fn token_refusal_status(reason: TokenRefused, convert_refusal: impl FnOnce(Refused) -> Status) -> Status {
+    match reason {
+        TokenRefused::Refused(reason) => convert_refusal(reason),
+        TokenRefused::OtherHistory(reason) => Status::data_loss(reason.to_string()),
+        TokenRefused::TooEarly => Status::unimplemented(reason.to_string()),
     }
 }
 
-/// What a client reads when the replica refuses.
-pub(crate) fn refused(refusal: Refusal) -> Status {
+/// The status for a request that the replica rejected.
+pub(crate) fn refusal_status(refusal: StoreRequestError) -> Status {
     match refusal {
-        Refusal::Busy => TOO_MANY_REQUESTS.into(),
-        Refusal::TimedOut => TIMED_OUT.into(),
-        Refusal::NoLeader => NO_LEADER.into(),
-        Refusal::NoSpace => NO_SPACE.into(),
-        Refusal::Stopped => STOPPED.into(),
-        Refusal::Unsupported(why) => Status::unimplemented(why),
+        StoreRequestError::Busy => TOO_MANY_REQUESTS.into(),
+        StoreRequestError::TimedOut => TIMED_OUT.into(),
+        StoreRequestError::NoLeader => NO_LEADER.into(),
+        StoreRequestError::NoSpace => NO_SPACE.into(),
+        StoreRequestError::Stopped => STOPPED.into(),
+        StoreRequestError::Unsupported(reason) => Status::unimplemented(reason),
     }
 }
 
-/// What a client reads when the store refuses.
+/// The status for a request that the store rejected.
 pub(crate) fn kv_error(error: KvError) -> Status {
     Status::new(Code::from(error.grpc_code()), error.text())
 }
 
-/// The status for an answer above the size limit. Clients do not retry this code, which matters if the write was applied.
-pub(crate) fn oversized(oversized: Oversized) -> Status {
+/// The status for a response above the size limit. Clients do not retry this code, which matters if the write was applied.
+pub(crate) fn oversized_status(oversized: Oversized) -> Status {
     Status::out_of_range(format!("concur: {oversized}"))
 }

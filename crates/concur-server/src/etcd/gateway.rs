@@ -1,19 +1,19 @@
-//! etcd's API as JSON over plain HTTP: what grpc-gateway makes of it, under `/v3/`, and under its older name `/v3beta/`.
+//! The JSON gateway: etcd's API over plain HTTP, compatible with grpc-gateway, under `/v3/` and the older `/v3beta/`.
 //!
-//! A request becomes a call of the same services that gRPC clients reach, in this process: its body is read by the call's descriptor into
-//! a message (`json`), framed, and handed to the [`Front`] with the headers that name the caller; the answer's frames come back as JSON.
-//! So every check, count and refusal is the services' own, and a call that is served is served here too. Which path is which call is a
-//! table (`paths`); fields, enums and the forms of numbers and bytes come from the descriptors of the `.proto` files.
+//! Each request becomes an in-process call to the services that gRPC clients use. Its body is parsed into a message with the call's
+//! descriptor (`json`), framed, and passed to the [`EtcdFrontend`] with the credential headers. The response frames are converted back to
+//! JSON. Validation, metrics and errors are therefore identical to gRPC, and every supported call is available here. `paths` maps paths to
+//! calls. Fields, enums and the encodings of numbers and bytes come from the `.proto` descriptors.
 //!
-//! Fields have their names from the `.proto` files (`cluster_id`) and are taken in camel case too; 64-bit integers are strings and are
-//! taken as numbers too; bytes are base64; default values are left out; unknown fields are ignored. Streams are read as objects one after
-//! the other and answered as lines of `{"result":…}`, the last of which may be `{"error":…}`. A refusal has the status of HTTP that
-//! grpc-gateway gives its code, and a body with `error`, `message` and `code`: clients of older and newer etcd look at one or the other.
+//! Fields use their `.proto` names (`cluster_id`), and camel case is accepted too. 64-bit integers are strings, and numbers are accepted
+//! too. Bytes are base64, default values are omitted, and unknown fields are ignored. A request stream is a sequence of objects. A response
+//! stream is a sequence of `{"result":…}` lines, and may end with `{"error":…}`. An error has the HTTP status that grpc-gateway assigns to
+//! its code, and a body with `error`, `message` and `code`, because clients of different etcd versions read different fields.
 //!
-//! Bounds: a request is as large as a gRPC message may be, in base64; answers of a stream wait for their reader, a few at a time; large
-//! ones are written on another thread.
+//! A request may be as large as a gRPC message in base64. Streams have a short queue and apply backpressure. Large responses are converted
+//! on a blocking thread.
 //!
-//! What is not here: WebSockets, and GET or PUT in place of POST.
+//! WebSockets, and GET or PUT instead of POST, are not supported.
 
 mod json;
 mod paths;
@@ -29,131 +29,130 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::etcd::Large;
-use crate::etcd::front::Front;
-use crate::serve::{Answering, text};
-use paths::Call;
+use crate::etcd::LargeRange;
+use crate::etcd::frontend::EtcdFrontend;
+use crate::serve::{ResponseFuture, text_response};
+use paths::Route;
 
 const JSON: &str = "application/json";
 
-/// Messages of a stream that wait in either direction.
-const WAITING_MAX: usize = 4;
+/// The maximum number of messages queued per stream and direction.
+const STREAM_QUEUE_MAX: usize = 4;
 
-/// From this size on a message is written on another thread.
+/// Messages of at least this size are converted on a blocking thread.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// Whether a path is the gateway's.
-pub(crate) fn serves(path: &str) -> bool {
+pub(crate) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
-/// Answers a request under `/v3/`.
-pub(crate) fn answer(front: Front, request: Request<Body>) -> Answering {
+/// Handles a request under `/v3/`.
+pub(crate) fn handle_request(frontend: EtcdFrontend, request: Request<Body>) -> ResponseFuture {
     Box::pin(async move {
-        let Some(call) = paths::find(request.uri().path()) else {
-            return Ok(refusal(&Status::not_found("Not Found")));
+        let Some(call) = paths::find_route(request.uri().path()) else {
+            return Ok(error_response(&Status::not_found("Not Found")));
         };
         if request.method() != Method::POST {
-            return Ok(refusal(&Status::unimplemented("Method Not Allowed")));
+            return Ok(error_response(&Status::unimplemented("Method Not Allowed")));
         }
-        Ok(serve(front, call, request).await.unwrap_or_else(|status| refusal(&status)))
+        Ok(forward_call(frontend, call, request).await.unwrap_or_else(|status| error_response(&status)))
     })
 }
 
-async fn serve(front: Front, call: Call, request: Request<Body>) -> Result<Response<Body>, Status> {
+async fn forward_call(frontend: EtcdFrontend, call: Route, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
-    let bytes_max = front.message_bytes_max() * 2;
-    let sent = if call.client_streams {
-        let (to, from) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(read_all(body, call.input.clone(), bytes_max, to));
-        Body::new(StreamBody::new(ReceiverStream::new(from)))
+    let bytes_max = frontend.message_bytes_max() * 2;
+    let grpc_body = if call.client_streams {
+        let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
+        tokio::spawn(read_request_stream(body, call.input.clone(), bytes_max, sender));
+        Body::new(StreamBody::new(ReceiverStream::new(receiver)))
     } else {
-        let read = Limited::new(front.intake().take(body), bytes_max).collect().await;
+        let read = Limited::new(frontend.request_budget().wrap_body(body), bytes_max).collect().await;
         let read = read.map_err(|error| match error.downcast::<Status>() {
             Ok(status) => *status,
-            Err(error) => Status::invalid_argument(format!("the request cannot be read: {error}")),
+            Err(error) => Status::invalid_argument(format!("cannot read the request body: {error}")),
         })?;
-        let message = json::read(&call.input, &read.to_bytes())?;
-        Body::new(http_body_util::Full::new(frame_of(&message)))
+        let message = json::parse_message(&call.input, &read.to_bytes())?;
+        Body::new(http_body_util::Full::new(frame_message(&message)))
     };
-    let mut asked = Request::new(sent);
-    *asked.method_mut() = Method::POST;
-    *asked.uri_mut() = call.path.parse().map_err(|_| Status::internal("the call has no path"))?;
-    *asked.version_mut() = http::Version::HTTP_2;
-    *asked.headers_mut() = metadata(&parts.headers);
-    *asked.extensions_mut() = parts.extensions;
-    // As at etcd's gateway: a certificate opens the connection, and only a token identifies the caller.
-    asked.extensions_mut().remove::<concur_tls::ClientName>();
-    let mut answered = front.answer(asked).await.unwrap_or_else(|never| match never {});
-    if let Some(large) = answered.extensions_mut().remove::<Large>() {
-        let mut response = Response::new(large.into_json(|message| json::write(&call.output, message))?);
+    let mut grpc_request = Request::new(grpc_body);
+    *grpc_request.method_mut() = Method::POST;
+    *grpc_request.uri_mut() = call.path.parse().map_err(|_| Status::internal("the call has no path"))?;
+    *grpc_request.version_mut() = http::Version::HTTP_2;
+    *grpc_request.headers_mut() = grpc_metadata(&parts.headers);
+    *grpc_request.extensions_mut() = parts.extensions;
+    // As in etcd's gateway, a certificate only admits the connection. The caller is identified by a token.
+    grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
+    let mut grpc_response = frontend.call_service(grpc_request).await.unwrap_or_else(|never| match never {});
+    if let Some(large) = grpc_response.extensions_mut().remove::<LargeRange>() {
+        let mut response = Response::new(large.into_json(|message| json::to_json(&call.output, message))?);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         return Ok(response);
     }
-    let (head, body) = answered.into_parts();
+    let (head, body) = grpc_response.into_parts();
     if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
         return Err(status);
     }
-    let mut answers = Answers { body, waiting: BytesMut::new(), output: call.output };
-    if call.server_streams { stream(answers).await } else { unary(&mut answers).await }
+    let mut responses = ResponseReader { body, buffer: BytesMut::new(), output: call.output };
+    if call.server_streams { streaming_response(responses).await } else { unary_response(&mut responses).await }
 }
 
-async fn unary(answers: &mut Answers) -> Result<Response<Body>, Status> {
-    let message = answers.next().await?.ok_or_else(|| Status::internal("the call ended without an answer"))?;
-    let text_of = json_of(&answers.output, message).await?;
-    // The status comes after the message.
-    answers.next().await?;
-    Ok(text(StatusCode::OK, JSON, text_of))
+async fn unary_response(responses: &mut ResponseReader) -> Result<Response<Body>, Status> {
+    let message = responses.next().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
+    let json_text = message_to_json(&responses.output, message).await?;
+    // The status follows the message, in the trailers.
+    responses.next().await?;
+    Ok(text_response(StatusCode::OK, JSON, json_text))
 }
 
-/// Streams one line for each message. A refusal before the first message gets its own HTTP status.
-async fn stream(mut answers: Answers) -> Result<Response<Body>, Status> {
-    let first = match answers.next().await {
+/// Streams one line per message. An error before the first message sets the HTTP status.
+async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Body>, Status> {
+    let first = match responses.next().await {
         Ok(first) => first,
-        Err(status) => return Ok(text(http_status(status.code()), JSON, error_line(&status))),
+        Err(status) => return Ok(text_response(http_status(status.code()), JSON, error_line(&status))),
     };
-    let (to, from) = mpsc::channel::<Result<Frame<Bytes>, Status>>(WAITING_MAX);
+    let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, Status>>(STREAM_QUEUE_MAX);
     tokio::spawn(async move {
         let mut next = Ok(first);
         loop {
             let line = match next {
-                Ok(Some(message)) => json_of(&answers.output, message).await.map(|json| format!("{{\"result\":{json}}}\n")),
+                Ok(Some(message)) => message_to_json(&responses.output, message).await.map(|json| format!("{{\"result\":{json}}}\n")),
                 Ok(None) => return,
                 Err(status) => Err(status),
             };
-            let (line, ends) = line.map_or_else(|status| (error_line(&status), true), |line| (line, false));
-            if to.send(Ok(Frame::data(line.into()))).await.is_err() || ends {
+            let (line, is_last) = line.map_or_else(|status| (error_line(&status), true), |line| (line, false));
+            if sender.send(Ok(Frame::data(line.into()))).await.is_err() || is_last {
                 return;
             }
             next = tokio::select! {
-                () = to.closed() => return,
-                next = answers.next() => next,
+                () = sender.closed() => return,
+                next = responses.next() => next,
             };
         }
     });
-    let mut response = Response::new(Body::new(StreamBody::new(ReceiverStream::new(from))));
+    let mut response = Response::new(Body::new(StreamBody::new(ReceiverStream::new(receiver))));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
 }
 
-/// The messages of an answer.
-struct Answers {
+/// Splits a gRPC response body into messages.
+struct ResponseReader {
     body: Body,
-    waiting: BytesMut,
+    buffer: BytesMut,
     output: MessageDescriptor,
 }
 
-impl Answers {
-    /// The next message; nothing at the end. The refusal that ended the call, if one did.
+impl ResponseReader {
+    /// Returns the next message, `None` at the end, or the error status that ended the call.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(message) = unframe(&mut self.waiting)? {
+            if let Some(message) = take_message(&mut self.buffer)? {
                 return Ok(Some(message));
             }
             match self.body.frame().await.transpose()? {
                 None => return Ok(None),
                 Some(frame) => match frame.into_data() {
-                    Ok(data) => self.waiting.extend_from_slice(&data),
+                    Ok(data) => self.buffer.extend_from_slice(&data),
                     Err(frame) => {
                         let trailers = frame.into_trailers().unwrap_or_default();
                         if let Some(status) = Status::from_header_map(&trailers).filter(|status| status.code() != Code::Ok) {
@@ -166,43 +165,50 @@ impl Answers {
     }
 }
 
-async fn json_of(kind: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
+async fn message_to_json(descriptor: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
     if message.len() < LARGE_BYTES {
-        return json::write(kind, message);
+        return json::to_json(descriptor, message);
     }
-    let kind = kind.clone();
-    tokio::task::spawn_blocking(move || json::write(&kind, message)).await.map_err(|_| Status::unavailable("the node is stopping"))?
+    let descriptor = descriptor.clone();
+    tokio::task::spawn_blocking(move || json::to_json(&descriptor, message))
+        .await
+        .map_err(|_| Status::unavailable("the node is stopping"))?
 }
 
-/// Reads the objects of a body, one after the other, as they come.
-async fn read_all(mut body: Body, input: MessageDescriptor, bytes_max: usize, to: mpsc::Sender<Result<Frame<Bytes>, Status>>) {
-    let mut waiting = BytesMut::new();
+/// Parses the JSON objects of a body as they arrive, and forwards them as gRPC frames.
+async fn read_request_stream(
+    mut body: Body,
+    input: MessageDescriptor,
+    bytes_max: usize,
+    sender: mpsc::Sender<Result<Frame<Bytes>, Status>>,
+) {
+    let mut buffer = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(data) = frame.into_data() else { continue };
-        waiting.extend_from_slice(&data);
+        buffer.extend_from_slice(&data);
         loop {
-            let next = match json::first(&input, &mut waiting) {
-                Ok(None) if waiting.len() > bytes_max => Err(Status::invalid_argument("the request is too large")),
+            let next = match json::take_next_message(&input, &mut buffer) {
+                Ok(None) if buffer.len() > bytes_max => Err(Status::invalid_argument("the request is too large")),
                 Ok(None) => break,
-                Ok(Some(message)) => Ok(Frame::data(frame_of(&message))),
+                Ok(Some(message)) => Ok(Frame::data(frame_message(&message))),
                 Err(status) => Err(status),
             };
-            let ends = next.is_err();
-            if to.send(next).await.is_err() || ends {
+            let is_last = next.is_err();
+            if sender.send(next).await.is_err() || is_last {
                 return;
             }
         }
     }
 }
 
-/// The headers that the call gets: the credentials, and those marked as metadata.
-fn metadata(headers: &HeaderMap) -> HeaderMap {
+/// The headers to forward to the call: credentials, the timeout, and those prefixed with `grpc-metadata-`.
+fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     metadata.insert(TE, HeaderValue::from_static("trailers"));
     for (name, value) in headers {
-        let marked = name.as_str().strip_prefix("grpc-metadata-").and_then(|name| name.parse::<HeaderName>().ok());
-        if let Some(name) = marked {
+        let metadata_name = name.as_str().strip_prefix("grpc-metadata-").and_then(|name| name.parse::<HeaderName>().ok());
+        if let Some(name) = metadata_name {
             metadata.append(name, value.clone());
         } else if name == AUTHORIZATION || name == "grpc-timeout" || name == "token" {
             metadata.append(name.clone(), value.clone());
@@ -211,8 +217,8 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// A message as gRPC sends it: not compressed, its length before it.
-fn frame_of(message: &[u8]) -> Bytes {
+/// Frames a message for gRPC: uncompressed and length-prefixed.
+fn frame_message(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(message.len() + 5);
     framed.extend_from_slice(&[0]);
     framed.extend_from_slice(&u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes());
@@ -220,28 +226,28 @@ fn frame_of(message: &[u8]) -> Bytes {
     framed.freeze()
 }
 
-/// The first message of what came, if it is whole.
-fn unframe(waiting: &mut BytesMut) -> Result<Option<Bytes>, Status> {
-    let Some(head) = waiting.first_chunk::<5>() else { return Ok(None) };
+/// Removes the first message from the buffer, if it is complete.
+fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
+    let Some(head) = buffer.first_chunk::<5>() else { return Ok(None) };
     if head[0] != 0 {
-        return Err(Status::internal("the call's answer is compressed"));
+        return Err(Status::internal("the call's response is unexpectedly compressed"));
     }
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-    if waiting.len() - 5 < length {
+    if buffer.len() - 5 < length {
         return Ok(None);
     }
-    let _ = waiting.split_to(5);
-    Ok(Some(waiting.split_to(length).freeze()))
+    let _ = buffer.split_to(5);
+    Ok(Some(buffer.split_to(length).freeze()))
 }
 
-/// A refusal as the whole answer.
-fn refusal(status: &Status) -> Response<Body> {
-    let said = status.message();
-    let body = serde_json::json!({ "error": said, "code": status.code() as i32, "message": said });
-    text(http_status(status.code()), JSON, body.to_string())
+/// An error as a complete HTTP response.
+fn error_response(status: &Status) -> Response<Body> {
+    let message = status.message();
+    let body = serde_json::json!({ "error": message, "code": status.code() as i32, "message": message });
+    text_response(http_status(status.code()), JSON, body.to_string())
 }
 
-/// A refusal as the last line of a stream.
+/// An error as the last line of a stream.
 fn error_line(status: &Status) -> String {
     let (code, http) = (status.code() as i32, http_status(status.code()));
     let error = serde_json::json!({
@@ -254,7 +260,7 @@ fn error_line(status: &Status) -> String {
     format!("{}\n", serde_json::json!({ "error": error }))
 }
 
-/// What grpc-gateway answers with for a code.
+/// The HTTP status that grpc-gateway assigns to a code.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -272,11 +278,11 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// An encoded answer to a range, whole.
+/// Converts an encoded range response to JSON in one piece.
 #[cfg(test)]
-pub(crate) fn json_of_range(message: Bytes) -> Result<String, Status> {
-    let call = paths::find("/v3/kv/range").ok_or_else(|| Status::internal("no such call"))?;
-    json::write(&call.output, message)
+pub(crate) fn range_to_json(message: Bytes) -> Result<String, Status> {
+    let call = paths::find_route("/v3/kv/range").ok_or_else(|| Status::internal("no such call"))?;
+    json::to_json(&call.output, message)
 }
 
 #[cfg(test)]
@@ -284,24 +290,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_in_pieces() {
-        let framed = [frame_of(b"one"), frame_of(b""), frame_of(b"three")].concat();
-        let (mut waiting, mut got) = (BytesMut::new(), Vec::new());
+    fn fragmented_frames_are_reassembled() {
+        let framed = [frame_message(b"one"), frame_message(b""), frame_message(b"three")].concat();
+        let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
         for byte in framed {
-            waiting.extend_from_slice(&[byte]);
-            got.extend(unframe(&mut waiting).unwrap());
+            buffer.extend_from_slice(&[byte]);
+            messages.extend(take_message(&mut buffer).unwrap());
         }
-        assert_eq!(got, [&b"one"[..], b"", b"three"]);
-        assert!(unframe(&mut BytesMut::from(&[1, 0, 0, 0, 0][..])).is_err());
+        assert_eq!(messages, [&b"one"[..], b"", b"three"]);
+        assert!(take_message(&mut BytesMut::from(&[1, 0, 0, 0, 0][..])).is_err());
     }
 
     #[test]
-    fn headers_that_name_the_caller_go_along() {
+    fn credential_headers_are_forwarded() {
         let mut headers = HeaderMap::new();
         headers.insert(AUTHORIZATION, HeaderValue::from_static("token"));
         headers.insert("grpc-metadata-hasleader", HeaderValue::from_static("true"));
         headers.insert("cookie", HeaderValue::from_static("x"));
-        let metadata = metadata(&headers);
+        let metadata = grpc_metadata(&headers);
         assert_eq!(metadata.get(AUTHORIZATION).unwrap(), "token");
         assert_eq!(metadata.get("hasleader").unwrap(), "true");
         assert!(metadata.get("cookie").is_none());

@@ -13,20 +13,20 @@ use concur_proto::etcdserverpb::lease_server::Lease;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Caller, Etcd, check_version, errors, unexpected, wants_leader};
+use super::{Caller, Etcd, check_client_version, errors, requires_leader, unexpected_reply};
 use crate::auth::Credentials;
 use crate::handle::Level;
-use crate::metrics::{Call, Ending};
+use crate::metrics::{Call, CountedStream};
 
-/// How often another id is tried when a random one is taken.
+/// The number of random ids to try if they collide with existing leases.
 const ID_ATTEMPTS_MAX: usize = 4;
 
-/// Leases renewed by one command.
+/// The maximum number of leases renewed by one command.
 const RENEWALS_MAX: usize = 1024;
 
 #[tonic::async_trait]
 impl Lease for Etcd {
-    type LeaseKeepAliveStream = Ending<KeepAlive>;
+    type LeaseKeepAliveStream = CountedStream<KeepAliveStream>;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         self.metrics.count(Call::LeaseGrant, self.do_grant(request)).await
@@ -72,8 +72,8 @@ impl Etcd {
                     let header = self.header(revision);
                     return Ok(pb::LeaseGrantResponse { header, id: id.0, ttl: ttl_s, error: String::new() });
                 }
-                Ok(_) => return Err(unexpected()),
-                Err(status) if request.id == 0 && attempts < ID_ATTEMPTS_MAX && is(&status, KvError::LeaseExists) => {}
+                Ok(_) => return Err(unexpected_reply()),
+                Err(status) if request.id == 0 && attempts < ID_ATTEMPTS_MAX && is_error(&status, KvError::LeaseExists) => {}
                 Err(status) => return Err(status),
             }
         }
@@ -84,31 +84,39 @@ impl Etcd {
         let id = LeaseId(request.into_inner().id);
         match self.execute(Command::LeaseRevoke { id }, &caller).await? {
             Reply::Done { revision } => Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(revision) })),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// Renews what the client asked for so far in one command, then what it asked for meanwhile; the stream has no task of its own.
-    async fn do_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAlive>, Status> {
-        check_version(request.metadata())?;
-        let orphaned = wants_leader(request.metadata()).then(|| {
-            let pulse = self.store.pulse().clone();
-            Box::pin(async move { pulse.orphaned().await }) as Pin<Box<dyn Future<Output = ()> + Send>>
+    /// Batches renewals: all pending requests go into one command, and those that arrive meanwhile into the next. The stream needs no task.
+    async fn do_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
+        check_client_version(request.metadata())?;
+        let leader_lost = requires_leader(request.metadata()).then(|| {
+            let state = self.store.serving_state().clone();
+            Box::pin(async move { state.leader_lost().await }) as Pin<Box<dyn Future<Output = ()> + Send>>
         });
-        let shown = Arc::new(Credentials::of(request.metadata(), request.extensions()));
-        let (etcd, asked) = (self.clone(), request.into_inner());
-        Ok(Response::new(KeepAlive { etcd, shown, orphaned, asked, ended: None, renewing: None, answers: VecDeque::new() }))
+        let credentials = Arc::new(Credentials::from_request(request.metadata(), request.extensions()));
+        let (etcd, requests) = (self.clone(), request.into_inner());
+        Ok(Response::new(KeepAliveStream {
+            etcd,
+            credentials,
+            leader_lost,
+            requests,
+            ended: None,
+            renewing: None,
+            responses: VecDeque::new(),
+        }))
     }
 
-    async fn renew(self, ids: Vec<LeaseId>, shown: Arc<Credentials>) -> Renewed {
-        let mut renewed = self.renew_together(&ids, &shown).await;
-        if renewed.1.as_ref().is_some_and(|refusal| ids.len() > 1 && is(refusal, KvError::PermissionDenied)) {
-            // The leases before the denied one are still renewed.
+    async fn renew(self, ids: Vec<LeaseId>, credentials: Arc<Credentials>) -> RenewOutcome {
+        let mut renewed = self.renew_batch(&ids, &credentials).await;
+        if renewed.1.as_ref().is_some_and(|error| ids.len() > 1 && is_error(error, KvError::PermissionDenied)) {
+            // Renew one by one, so that the leases before the denied one still succeed.
             renewed = (VecDeque::new(), None);
             for id in &ids {
-                let (answer, refusal) = self.renew_together(std::slice::from_ref(id), &shown).await;
-                renewed.0.extend(answer);
-                renewed.1 = refusal;
+                let (response, error) = self.renew_batch(std::slice::from_ref(id), &credentials).await;
+                renewed.0.extend(response);
+                renewed.1 = error;
                 if renewed.1.is_some() {
                     break;
                 }
@@ -117,22 +125,22 @@ impl Etcd {
         renewed
     }
 
-    async fn renew_together(&self, ids: &[LeaseId], shown: &Credentials) -> Renewed {
-        match self.try_renew(ids, shown).await {
+    async fn renew_batch(&self, ids: &[LeaseId], credentials: &Credentials) -> RenewOutcome {
+        match self.try_renew(ids, credentials).await {
             Ok(answers) => (answers, None),
             Err(status) => (VecDeque::new(), Some(status)),
         }
     }
 
-    async fn try_renew(&self, ids: &[LeaseId], shown: &Credentials) -> Result<Answers, Status> {
-        let caller = self.caller_again(Call::LeaseKeepAlive, shown).await?;
+    async fn try_renew(&self, ids: &[LeaseId], credentials: &Credentials) -> Result<RenewResponses, Status> {
+        let caller = self.reauthenticate(Call::LeaseKeepAlive, credentials).await?;
         match self.execute(Command::LeaseRenew { ids: ids.to_vec() }, &caller).await? {
             Reply::LeasesRenewed { revision, ttls_s } if ttls_s.len() == ids.len() => {
                 let header = self.header(revision);
-                let answer = |(id, ttl): (&LeaseId, i64)| pb::LeaseKeepAliveResponse { header, id: id.0, ttl };
-                Ok(ids.iter().zip(ttls_s).map(answer).collect())
+                let response = |(id, ttl): (&LeaseId, i64)| pb::LeaseKeepAliveResponse { header, id: id.0, ttl };
+                Ok(ids.iter().zip(ttls_s).map(response).collect())
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -140,7 +148,7 @@ impl Etcd {
         let caller = self.caller(Call::LeaseTimeToLive, &request).await?;
         let request = request.into_inner();
         let query = Query::LeaseTimeToLive { id: LeaseId(request.id), keys: request.keys, now_ms: now_ms() };
-        match self.ask(query, Level::Strong, &caller).await? {
+        match self.query(query, Level::Strong, &caller).await? {
             Answer::Lease(lease) => Ok(Response::new(pb::LeaseTimeToLiveResponse {
                 header: self.header(lease.revision),
                 id: request.id,
@@ -148,82 +156,82 @@ impl Etcd {
                 granted_ttl: lease.granted_ttl_s,
                 keys: lease.keys,
             })),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 
     async fn do_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let caller = self.caller(Call::LeaseLeases, &request).await?;
-        match self.ask(Query::Leases, Level::Strong, &caller).await? {
+        match self.query(Query::Leases, Level::Strong, &caller).await? {
             Answer::Leases { revision, ids } => Ok(Response::new(pb::LeaseLeasesResponse {
                 header: self.header(revision),
                 leases: ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect(),
             })),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_reply()),
         }
     }
 }
 
-type Answers = VecDeque<pb::LeaseKeepAliveResponse>;
+type RenewResponses = VecDeque<pb::LeaseKeepAliveResponse>;
 
-/// The answers, and the status that ends the stream after them.
-type Renewed = (Answers, Option<Status>);
+/// The responses, and the error that ends the stream after them, if any.
+type RenewOutcome = (RenewResponses, Option<Status>);
 
-/// The answers to a stream of keep-alives.
-pub struct KeepAlive {
+/// The response stream of `LeaseKeepAlive`.
+pub struct KeepAliveStream {
     etcd: Etcd,
-    shown: Arc<Credentials>,
-    /// Ends when the client needs a leader and none has been known for a while.
-    orphaned: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    asked: Streaming<pb::LeaseKeepAliveRequest>,
-    /// Set once the requests have ended, with the error if the client broke off.
+    credentials: Arc<Credentials>,
+    /// Completes when the client requires a leader and none has been known for a while.
+    leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    requests: Streaming<pb::LeaseKeepAliveRequest>,
+    /// Set when the request stream has ended, with its error if there was one.
     ended: Option<Option<Status>>,
-    renewing: Option<Pin<Box<dyn Future<Output = Renewed> + Send>>>,
-    answers: Answers,
+    renewing: Option<Pin<Box<dyn Future<Output = RenewOutcome> + Send>>>,
+    responses: RenewResponses,
 }
 
-impl Stream for KeepAlive {
+impl Stream for KeepAliveStream {
     type Item = Result<pb::LeaseKeepAliveResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            if let Some(answer) = self.answers.pop_front() {
-                return Poll::Ready(Some(Ok(answer)));
+            if let Some(response) = self.responses.pop_front() {
+                return Poll::Ready(Some(Ok(response)));
             }
-            if self.orphaned.as_mut().is_some_and(|orphaned| orphaned.as_mut().poll(cx).is_ready()) {
-                (self.orphaned, self.renewing, self.ended) = (None, None, Some(Some(errors::NO_LEADER.into())));
+            if self.leader_lost.as_mut().is_some_and(|orphaned| orphaned.as_mut().poll(cx).is_ready()) {
+                (self.leader_lost, self.renewing, self.ended) = (None, None, Some(Some(errors::NO_LEADER.into())));
             }
             if let Some(renewing) = &mut self.renewing {
                 let renewed = std::task::ready!(renewing.as_mut().poll(cx));
                 self.renewing = None;
-                let (answers, refusal) = renewed;
-                self.answers = answers;
-                if refusal.is_some() {
-                    self.ended = Some(refusal);
+                let (answers, error) = renewed;
+                self.responses = answers;
+                if error.is_some() {
+                    self.ended = Some(error);
                 }
                 continue;
             }
-            let ids = self.gather(cx);
+            let ids = self.drain_requests(cx);
             if !ids.is_empty() {
-                self.renewing = Some(Box::pin(self.etcd.clone().renew(ids, self.shown.clone())));
+                self.renewing = Some(Box::pin(self.etcd.clone().renew(ids, self.credentials.clone())));
                 continue;
             }
             return match &mut self.ended {
                 None => Poll::Pending,
-                Some(broken) => Poll::Ready(broken.take().map(Err)),
+                Some(end_error) => Poll::Ready(end_error.take().map(Err)),
             };
         }
     }
 }
 
-impl KeepAlive {
-    /// What the client has asked so far.
-    fn gather(&mut self, cx: &mut Context<'_>) -> Vec<LeaseId> {
+impl KeepAliveStream {
+    /// Takes the lease ids of all pending requests.
+    fn drain_requests(&mut self, cx: &mut Context<'_>) -> Vec<LeaseId> {
         let mut ids = Vec::new();
         while ids.len() < RENEWALS_MAX && self.ended.is_none() {
-            match Pin::new(&mut self.asked).poll_next(cx) {
+            match Pin::new(&mut self.requests).poll_next(cx) {
                 Poll::Ready(Some(Ok(asked))) => ids.push(LeaseId(asked.id)),
-                Poll::Ready(Some(Err(status))) => self.ended = Some(Some(errors::of_a_message(status))),
+                Poll::Ready(Some(Err(status))) => self.ended = Some(Some(errors::translate_decode_error(status))),
                 Poll::Ready(None) => self.ended = Some(None),
                 Poll::Pending => break,
             }
@@ -232,11 +240,11 @@ impl KeepAlive {
     }
 }
 
-fn is(status: &Status, error: KvError) -> bool {
+fn is_error(status: &Status, error: KvError) -> bool {
     status.message() == error.text()
 }
 
-/// A positive number that is hard to guess.
+/// A random positive id.
 fn random_id() -> i64 {
     loop {
         let id = (RandomState::new().build_hasher().finish() >> 1) as i64;

@@ -1,12 +1,12 @@
-//! The Lock service: each name has one holder, and waiters get the lock in order of arrival.
+//! The Lock service. Each name has one holder, and waiters acquire the lock in arrival order.
 
 use concur_kv::{Op, Revision, Txn};
 use concur_proto::v3lockpb as pb;
 use concur_proto::v3lockpb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
-use super::turns::{Line, Turns, created_at, found, key_of, put};
-use super::{Etcd, unexpected};
+use super::wait_queue::{WaitQueue, Waiter, created_at, first_result, key_query, put_op};
+use super::{Etcd, unexpected_reply};
 use crate::metrics::Call;
 
 #[tonic::async_trait]
@@ -17,8 +17,8 @@ impl Lock for Etcd {
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
         let unlock = async {
-            let turns = Turns::new(self, Call::Unlock, &request).await?;
-            let header = turns.within(turns.delete(request.into_inner().key)).await?;
+            let waiter = Waiter::new(self, Call::Unlock, &request).await?;
+            let header = waiter.run_with_deadline(waiter.delete(request.into_inner().key)).await?;
             Ok(Response::new(pb::UnlockResponse { header: Some(header) }))
         };
         self.metrics.count(Call::Unlock, unlock).await
@@ -27,32 +27,33 @@ impl Lock for Etcd {
 
 impl Etcd {
     async fn do_lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
-        let turns = Turns::new(self, Call::Lock, &request).await?;
+        let waiter = Waiter::new(self, Call::Lock, &request).await?;
         let request = request.into_inner();
-        turns.within(lock(&turns, &request.name, request.lease)).await.map(Response::new)
+        waiter.run_with_deadline(lock(&waiter, &request.name, request.lease)).await.map(Response::new)
     }
 }
 
-async fn lock(turns: &Turns, name: &[u8], lease: i64) -> Result<pb::LockResponse, Status> {
-    let (line, lease) = (Line::of(name), turns.lease(lease).await?);
-    let key = line.key(lease);
-    let (mine, holder) = (Op::Range(key_of(&key)), Op::Range(line.first()));
-    let enter = Txn {
+async fn lock(waiter: &Waiter, name: &[u8], lease: i64) -> Result<pb::LockResponse, Status> {
+    let (queue, lease) = (WaitQueue::new(name), waiter.lease_or_grant(lease).await?);
+    let key = queue.key(lease);
+    let (own_key, holder) = (Op::Range(key_query(&key)), Op::Range(queue.oldest()));
+    let enqueue = Txn {
         compare: vec![created_at(key.clone(), Revision(0))],
-        success: vec![put(&key, Default::default(), lease), holder.clone()],
-        failure: vec![mine, holder],
+        success: vec![put_op(&key, Default::default(), lease), holder.clone()],
+        failure: vec![own_key, holder],
     };
-    let (replies, entered, header) = turns.txn(enter).await?;
-    let created = if entered { Revision(header.revision) } else { found(replies.first()).ok_or_else(unexpected)?.create_revision };
-    let claim = turns.claim(key.clone(), created);
-    if found(replies.get(1)).is_none_or(|holder| holder.create_revision == created) {
-        claim.keep();
+    let (replies, is_new, header) = waiter.txn(enqueue).await?;
+    let created =
+        if is_new { Revision(header.revision) } else { first_result(replies.first()).ok_or_else(unexpected_reply)?.create_revision };
+    let guard = waiter.guard_key(key.clone(), created);
+    if first_result(replies.get(1)).is_none_or(|holder| holder.create_revision == created) {
+        guard.disarm();
         return Ok(pb::LockResponse { header: Some(header), key });
     }
-    turns.wait(&line, created).await?;
-    let (mine, header) = turns.first(key_of(&key)).await?;
-    claim.keep();
-    match mine {
+    waiter.wait_for_predecessors(&queue, created).await?;
+    let (own_key, header) = waiter.first_key(key_query(&key)).await?;
+    guard.disarm();
+    match own_key {
         Some(_) => Ok(pb::LockResponse { header: Some(header), key }),
         None => Err(Status::unknown("mutex: session is expired")),
     }

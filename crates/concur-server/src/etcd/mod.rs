@@ -1,56 +1,56 @@
-//! The front end that speaks etcd's v3 API.
+//! The frontend for etcd's v3 API.
 //!
-//! One [`Etcd`] implements every service; each file holds the services of one subject. A request becomes a command or a query of the store
-//! (`convert`), goes through the [`StoreHandle`], and the answer becomes the response, its header filled from the reply's revision and the
-//! leader's term. Refusals have the codes and texts that etcd's clients compare ([`errors`]).
+//! One [`Etcd`] value implements every service, with one module per service. A request is converted to a store command or query (`convert`)
+//! and sent through the [`StoreHandle`]. The result is converted to the response, whose header has the reply's revision and the leader's
+//! term. Errors have the codes and texts that etcd's clients compare ([`errors`]).
 //!
-//! Reads are linearizable unless the request says serializable. A transaction that writes nothing is served as a read.
+//! Reads are linearizable unless the request is marked serializable. A transaction without writes is served as a read.
 //!
-//! Every call begins with `Etcd::caller`, which identifies the caller and checks what `guard` says that call needs; without a caller
-//! nothing of the store can be reached. The store checks permissions on keys when it applies the command or answers the read.
+//! Every handler starts with `Etcd::caller`, which identifies the caller and checks the call's requirement (`access`). The store cannot be
+//! reached without a caller. The store checks key permissions when it applies the command or serves the read.
 //!
-//! A downgrade is validated as in etcd, and then refused: there is no older version to go back to.
+//! A downgrade is validated as in etcd and then rejected, because there is no older version to downgrade to.
 
+mod access;
+pub(crate) mod admin_http;
 mod auth;
 mod cluster;
 mod convert;
 mod election;
 pub mod errors;
-pub(crate) mod file;
-pub mod front;
+pub mod frontend;
 pub(crate) mod gateway;
-mod guard;
 mod health;
 mod kv;
+mod large_range;
 mod lease;
-mod levels;
 pub(crate) mod lock;
 mod maintenance;
-pub(crate) mod pages;
-mod range;
-mod slices;
+mod range_reader;
+mod read_levels;
 mod snapshot;
-mod turns;
+mod split_txn;
+pub(crate) mod storage_format;
 mod unary;
+mod wait_queue;
 mod watch;
-mod wide;
 
 pub use crate::identity::{ETCD_VERSION, Identity};
 pub(crate) use convert::key_value;
-pub(crate) use errors::{kv_error, oversized, refused};
+pub(crate) use errors::{kv_error, oversized_status, refusal_status};
+pub(crate) use large_range::LargeRange;
 pub(crate) use maintenance::alarm_name;
-pub(crate) use range::RangeReader;
-pub(crate) use slices::Large;
+pub(crate) use range_reader::RangeReader;
+pub use split_txn::SPLIT_TXN_OPS_MAX;
 pub(crate) use watch::serve_watch;
-pub use wide::TXN_OPS_WIDE_MAX;
 
-use crate::auth::Authority;
+use crate::auth::Authenticator;
 use crate::handle::Level;
 use crate::handle::store::StoreHandle;
 use crate::metrics::Metrics;
 use bytes::Bytes;
 use concur_core::{Footprint, Span, Wire};
-use concur_kv::{ANSWER_BYTES_MAX, Answer, Asker, Command, Oversized, Query, Reply, Revision};
+use concur_kv::{ANSWER_BYTES_MAX, Account, Answer, Command, Oversized, Query, Reply, Revision};
 use concur_proto::etcdserverpb::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
 use std::sync::Arc;
@@ -59,20 +59,20 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-/// Bounds of what a client of etcd's API may ask.
+/// Limits on requests to etcd's API.
 #[derive(Debug, Clone)]
 pub struct EtcdLimits {
-    /// The largest command, 1.5 MiB as etcd has it.
+    /// The largest command. The default is 1.5 MiB, as in etcd.
     pub request_bytes_max: usize,
-    /// What a message may take beyond that.
+    /// How much a gRPC message may exceed `request_bytes_max`.
     pub request_overhead_bytes: usize,
-    /// How long a request waits unless its own deadline is shorter.
+    /// The request timeout, unless the client's deadline is shorter.
     pub request_time_max: Duration,
-    /// Operations in each list of a transaction.
+    /// The maximum number of operations in each list of a transaction.
     pub txn_ops_max: usize,
-    /// The shortest time to live of a lease: one and a half election timeouts, rounded up.
+    /// The minimum lease TTL: one and a half election timeouts, rounded up.
     pub lease_ttl_s_min: i64,
-    /// About how large a chunk of a streamed range is.
+    /// The target size of a chunk of a streamed range.
     pub range_chunk_bytes: usize,
 }
 
@@ -95,20 +95,20 @@ pub struct Etcd {
     pub(crate) store: StoreHandle,
     /// The node's other namespaces, whose alarms `/health` reports.
     pub(crate) other_stores: Arc<[StoreHandle]>,
-    /// The ids at the start; see [`Etcd::identity`].
+    /// The ids at startup; see [`Etcd::identity`].
     identity: Identity,
     pub(crate) limits: EtcdLimits,
     pub(crate) metrics: Arc<Metrics>,
-    /// Snapshots that may be sent at once.
-    snapshots: Arc<Semaphore>,
-    pub(crate) authority: Arc<Authority>,
+    /// Limits concurrent snapshot streams.
+    snapshot_permits: Arc<Semaphore>,
+    pub(crate) authenticator: Arc<Authenticator>,
 }
 
 /// Each snapshot takes a thread, and keeps the engine from reusing its pages.
 const SNAPSHOTS_MAX: usize = 2;
 
 impl Etcd {
-    /// The API of a store.
+    /// Creates the API for a store.
     pub fn new(store: StoreHandle, identity: Identity, limits: EtcdLimits, metrics: Arc<Metrics>) -> Self {
         Self {
             store,
@@ -116,41 +116,40 @@ impl Etcd {
             identity,
             limits,
             metrics,
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
-            authority: Arc::default(),
+            snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            authenticator: Arc::default(),
         }
     }
 
-    /// Sets the authority that authenticates callers.
-    pub fn guarded_by(self, authority: Arc<Authority>) -> Self {
-        Self { authority, ..self }
+    /// Replaces the default authenticator.
+    pub fn with_authenticator(self, authenticator: Arc<Authenticator>) -> Self {
+        Self { authenticator, ..self }
     }
 
     /// The ids of the cluster and of this member.
     pub(crate) fn identity(&self) -> Identity {
-        self.store.pulse().identity().unwrap_or(self.identity)
+        self.store.serving_state().identity().unwrap_or(self.identity)
     }
 
-    /// The largest message taken from a client.
+    /// The largest message accepted from a client.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.limits.request_bytes_max + self.limits.request_overhead_bytes
     }
 
     fn execute(&self, command: Command, caller: &Caller) -> impl Future<Output = Result<Reply, Status>> + Send {
-        // Encoded at once, so that the future of every call stays small.
+        // Encode eagerly, so that the future of every call stays small.
         let (bytes, changes_users) = (self.encode(&command, caller), matches!(command, Command::Auth(_)));
         async move {
             let bytes = bytes?;
-            let reply = self.store.execute(bytes, caller.deadline).await.map_err(refused)?;
+            let reply = self.store.execute(bytes, caller.deadline).await.map_err(refusal_status)?;
             if changes_users {
-                Box::pin(self.observe_users(caller)).await;
+                Box::pin(self.refresh_auth_cache(caller)).await;
             }
             match Reply::from_bytes(&reply) {
                 Ok(Reply::Refused(error)) => Err(kv_error(error)),
                 Ok(reply) => Ok(reply),
-                Err(_) => {
-                    Err(Oversized::in_reply(&reply).map_or_else(|| Status::internal("concur: the store's reply cannot be read"), oversized))
-                }
+                Err(_) => Err(Oversized::in_reply(&reply)
+                    .map_or_else(|| Status::internal("concur: cannot decode the store's reply"), oversized_status)),
             }
         }
     }
@@ -161,81 +160,87 @@ impl Etcd {
         if bytes.len() > self.limits.request_bytes_max { Err(errors::REQUEST_TOO_LARGE.into()) } else { Ok(bytes) }
     }
 
-    /// Makes a change of users known to all front ends before its client hears of it. The driver does so only at the end of its turn, and
-    /// another thread may take that client's next request sooner.
-    async fn observe_users(&self, caller: &Caller) {
-        let pulse = self.store.pulse().clone();
-        // The change is applied, whether or not the node takes this read.
-        let _ = self.read(Level::Eventual, reads_all(), caller, move |kv| pulse.auth().observe(kv.auth())).await;
+    /// Publishes an auth change to all frontends before its client gets the response. The driver publishes only at the end of its loop
+    /// iteration, and another thread may receive that client's next request before then.
+    async fn refresh_auth_cache(&self, caller: &Caller) {
+        let state = self.store.serving_state().clone();
+        // The change is already applied, even if the node rejects this read.
+        let _ = self.read(Level::Eventual, full_read_footprint(), caller, move |kv| state.auth().observe(kv.auth())).await;
     }
 
-    async fn ask(&self, query: Query, level: Level, caller: &Caller) -> Result<Answer, Status> {
-        self.ask_within(query, ANSWER_BYTES_MAX, level, caller).await?.map_err(oversized)
+    async fn query(&self, query: Query, level: Level, caller: &Caller) -> Result<Answer, Status> {
+        self.query_within(query, ANSWER_BYTES_MAX, level, caller).await?.map_err(oversized_status)
     }
 
-    async fn ask_within(&self, query: Query, bytes_max: usize, level: Level, caller: &Caller) -> Result<Result<Answer, Oversized>, Status> {
+    async fn query_within(
+        &self,
+        query: Query,
+        bytes_max: usize,
+        level: Level,
+        caller: &Caller,
+    ) -> Result<Result<Answer, Oversized>, Status> {
         let asker = caller.asker.clone();
-        match self.read(level, reads_all(), caller, move |kv| kv.answer_within(&asker, &query, bytes_max)).await? {
+        match self.read(level, full_read_footprint(), caller, move |kv| kv.answer_within(&asker, &query, bytes_max)).await? {
             Ok(Answer::Refused(error)) => Err(kv_error(error)),
             answer => Ok(answer),
         }
     }
 
-    async fn read<T, F>(&self, level: Level, footprint: Footprint, caller: &Caller, ask: F) -> Result<T, Status>
+    async fn read<T, F>(&self, level: Level, footprint: Footprint, caller: &Caller, read_fn: F) -> Result<T, Status>
     where
         T: Send + 'static,
         F: FnOnce(&concur_kv::Kv) -> T + Send + 'static,
     {
-        self.store.read(level, footprint, caller.deadline, ask).await.map_err(refused)
+        self.store.read(level, footprint, caller.deadline, read_fn).await.map_err(refusal_status)
     }
 
     fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         let Identity { cluster, member } = self.identity();
-        Some(ResponseHeader { cluster_id: cluster, member_id: member, revision: revision.0, raft_term: self.store.pulse().term() })
+        Some(ResponseHeader { cluster_id: cluster, member_id: member, revision: revision.0, raft_term: self.store.serving_state().term() })
     }
 
-    /// The header of a reply that does not concern the store.
-    fn bare_header(&self) -> Option<ResponseHeader> {
+    /// The header of a response that does not involve the store.
+    fn header_without_revision(&self) -> Option<ResponseHeader> {
         self.header(Revision(0))
     }
 
-    /// The deadline of a request with this metadata. Refuses a request that requires a leader while none is known.
+    /// Computes a request's deadline from its metadata. Rejects a request that requires a leader while none is known.
     fn deadline(&self, metadata: &MetadataMap) -> Result<Instant, Status> {
-        check_version(metadata)?;
-        if wants_leader(metadata) && self.store.pulse().leader() == 0 {
+        check_client_version(metadata)?;
+        if requires_leader(metadata) && self.store.serving_state().leader() == 0 {
             return Err(errors::NO_LEADER.into());
         }
-        let own = find_header(metadata.as_ref(), "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
-        let wait = own.unwrap_or(Duration::MAX).min(self.limits.request_time_max);
+        let client_timeout = find_header(metadata.as_ref(), "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
+        let wait = client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_time_max);
         Ok(Instant::now() + wait)
     }
 }
 
-/// Who sent a request, and until when it waits.
+/// A request's user and deadline.
 struct Caller {
     deadline: Instant,
-    asker: Asker,
+    asker: Account,
 }
 
-/// The first header of that name. A request has so few that comparing each costs less than hashing the name.
+/// The first header with this name. Requests have so few headers that a linear search is faster than hashing the name.
 fn find_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
     headers.iter().find_map(|(key, value)| (key.as_str() == name).then_some(value))
 }
 
-/// Refuses a version of the client's library that is no text.
-fn check_version(metadata: &MetadataMap) -> Result<(), Status> {
+/// Rejects a `client-api-version` that is not UTF-8.
+fn check_client_version(metadata: &MetadataMap) -> Result<(), Status> {
     match find_header(metadata.as_ref(), "client-api-version") {
         Some(version) if std::str::from_utf8(version.as_bytes()).is_err() => Err(errors::INVALID_CLIENT_API_VERSION.into()),
         _ => Ok(()),
     }
 }
 
-/// Whether a request asks to be refused when no leader is known. A stream that does is ended when none has been known for a while.
-pub(crate) fn wants_leader(metadata: &MetadataMap) -> bool {
+/// Whether a request must fail while no leader is known. Such a stream is ended after a while without a leader.
+pub(crate) fn requires_leader(metadata: &MetadataMap) -> bool {
     find_header(metadata.as_ref(), "hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// A gRPC timeout: at most eight digits and a unit.
+/// Parses a gRPC timeout: at most eight digits and a unit.
 fn parse_timeout(text: &[u8]) -> Option<Duration> {
     let (unit, digits) = text.split_last()?;
     if digits.is_empty() || digits.len() > 8 {
@@ -253,14 +258,14 @@ fn parse_timeout(text: &[u8]) -> Option<Duration> {
     })
 }
 
-/// What a read of the whole namespace touches. Every write takes the next revision, so a narrower footprint would say no more.
-pub(crate) fn reads_all() -> Footprint {
+/// The footprint of a read of the whole namespace. Every write takes the next revision, so a narrower footprint would not avoid conflicts.
+pub(crate) fn full_read_footprint() -> Footprint {
     Footprint::Spans { reads: vec![Span::From(Bytes::new())], writes: Vec::new() }
 }
 
-/// The reply was not of the kind that the command has: the store and this API disagree.
-fn unexpected() -> Status {
-    Status::internal("concur: the store answered with another kind of reply")
+/// The status for a reply of the wrong type, which means that the store and this frontend disagree.
+fn unexpected_reply() -> Status {
+    Status::internal("concur: the store returned an unexpected type of reply")
 }
 
 #[cfg(test)]
@@ -269,7 +274,7 @@ mod tests {
     use concur_kv::KvError;
 
     #[test]
-    fn timeouts_are_read_as_grpc_writes_them() {
+    fn grpc_timeout_header_is_parsed() {
         for (text, millis) in [("5S", 5000), ("250m", 250), ("2M", 120_000), ("1H", 3_600_000), ("4000u", 4), ("99999999n", 99)] {
             assert_eq!(parse_timeout(text.as_bytes()).map(|t| t.as_millis()), Some(millis), "{text}");
         }
@@ -279,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_of_the_store_reads_as_in_the_table() {
+    fn store_errors_match_the_etcd_error_table() {
         for error in KvError::ALL {
             let status = kv_error(error);
             if status.message().starts_with("etcdserver: ") {

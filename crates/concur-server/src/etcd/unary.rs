@@ -1,10 +1,11 @@
-//! Range, Put, DeleteRange and Txn without the generated services.
+//! The fast path for Range, Put, DeleteRange and Txn, which bypasses the generated services.
 //!
-//! Nearly every such request is one small uncompressed message. The connection's task decodes it where it lies, calls what the generated service
-//! calls (`kv`), and encodes the answer into a buffer of its size. So both ways have the same checks, users, metadata and metrics.
+//! Nearly every such request is one small uncompressed message. The connection's task decodes it in place, calls the same handler as the
+//! generated service (`kv`), and encodes the response into a buffer of the exact size. Both paths therefore share validation, auth,
+//! metadata and metrics.
 //!
-//! Any other request goes to the generated service unchanged: gzip, messages in several frames, broken framing, and calls that have to wait for
-//! the node's start. The intake budget and the refusals of sizes are there, once.
+//! All other requests go to the generated service unchanged: gzip, messages that span frames, malformed framing, and calls that must wait
+//! for startup. Only that path needs the request memory budget and the size limit errors.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -14,21 +15,21 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
-use super::errors::of_a_message;
-use super::front::Front;
-use super::{Etcd, Large, find_header};
+use super::errors::translate_decode_error;
+use super::frontend::EtcdFrontend;
+use super::{Etcd, LargeRange, find_header};
 use crate::metrics::Call;
-use crate::serve::{Calling, Direct, Received, Responder, is_grpc};
+use crate::serve::{CallFuture, Http2Service, RequestBody, Responder, is_grpc};
 
-impl Direct for Front {
-    fn begin(&self, request: http::Request<Received>, responder: Responder) -> Option<Calling<'_>> {
+impl Http2Service for EtcdFrontend {
+    fn start_call(&self, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
         let is_plain = is_grpc(&request) && find_header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding == "identity");
-        let is_short = is_plain && !self.etcd().store.pulse().holds_clients();
-        match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| is_short) {
-            Some("Range") => Some(call::<pb::RangeRequest>(self, request, responder)),
-            Some("Put") => Some(call::<pb::PutRequest>(self, request, responder)),
-            Some("DeleteRange") => Some(call::<pb::DeleteRangeRequest>(self, request, responder)),
-            Some("Txn") => Some(call::<pb::TxnRequest>(self, request, responder)),
+        let use_fast_path = is_plain && !self.etcd().store.serving_state().holds_clients();
+        match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| use_fast_path) {
+            Some("Range") => Some(serve_unary::<pb::RangeRequest>(self, request, responder)),
+            Some("Put") => Some(serve_unary::<pb::PutRequest>(self, request, responder)),
+            Some("DeleteRange") => Some(serve_unary::<pb::DeleteRangeRequest>(self, request, responder)),
+            Some("Txn") => Some(serve_unary::<pb::TxnRequest>(self, request, responder)),
             _ => {
                 responder.spawn(self.route(request.map(Body::new)));
                 None
@@ -37,42 +38,42 @@ impl Direct for Front {
     }
 }
 
-fn call<Q: Unary>(front: &Front, mut request: http::Request<Received>, mut responder: Responder) -> Calling<'_> {
+fn serve_unary<Q: Unary>(frontend: &EtcdFrontend, mut request: http::Request<RequestBody>, mut responder: Responder) -> CallFuture<'_> {
     Box::pin(async move {
-        let etcd = front.etcd();
+        let etcd = frontend.etcd();
         let message = poll_fn(|cx| request.body_mut().poll_message(cx, etcd.message_bytes_max())).await;
         let message = match message.map(Q::decode) {
             Some(Ok(message)) => message,
-            Some(Err(error)) => return responder.refuse(of_a_message(Status::internal(error.to_string()))),
-            None => return responder.spawn(front.route(request.map(Body::new))),
+            Some(Err(error)) => return responder.send_error(translate_decode_error(Status::internal(error.to_string()))),
+            None => return responder.spawn(frontend.route(request.map(Body::new))),
         };
         let head = Request::from_http(request.map(drop));
-        let began = etcd.metrics.began(Q::CALL);
-        let Some(answer) = responder.unless_cancelled(pin!(message.run(etcd, &head))).await else { return };
-        etcd.metrics.answered(Q::CALL, began, &answer);
-        match answer {
-            Ok(answer) => respond(responder, head, answer),
-            Err(status) => responder.refuse(status),
+        let start = etcd.metrics.record_start(Q::CALL);
+        let Some(result) = responder.unless_cancelled(pin!(message.run(etcd, &head))).await else { return };
+        etcd.metrics.record_response(Q::CALL, start, &result);
+        match result {
+            Ok(result) => respond(responder, head, result),
+            Err(status) => responder.send_error(status),
         }
     })
 }
 
-fn respond(responder: Responder, head: Request<()>, answer: Response<impl Message>) {
-    let (metadata, message, mut extensions) = answer.into_parts();
+fn respond(responder: Responder, head: Request<()>, result: Response<impl Message>) {
+    let (metadata, message, mut extensions) = result.into_parts();
     let mut metadata = metadata.into_headers();
     if metadata.is_empty() {
-        // The answer's headers use the memory of the request's.
+        // Reuse the request's header allocation for the response.
         metadata = head.into_parts().0.into_headers();
         metadata.clear();
     }
-    match extensions.remove::<Large>().map(Large::into_grpc) {
-        None => responder.message(metadata, &message),
-        Some(Ok(slices)) => responder.body(metadata, slices),
-        Some(Err(status)) => responder.refuse(status),
+    match extensions.remove::<LargeRange>().map(LargeRange::into_grpc) {
+        None => responder.send_message(metadata, &message),
+        Some(Ok(body)) => responder.send_grpc_body(metadata, body),
+        Some(Err(status)) => responder.send_error(status),
     }
 }
 
-/// The message of a call that is served here.
+/// A request type that the fast path serves.
 trait Unary: Message + Default + 'static {
     const CALL: Call;
     type Answer: Message;

@@ -1,8 +1,8 @@
 //! The Watch service.
 //!
-//! One task reads a stream's requests and passes them to the [hub](crate::watch); its responses are the reading end of the queue that the
-//! hub fills, each change encoded once for all who watch it. A client that closes its sending side keeps its watches; the stream ends when
-//! the client goes, or the hub ends it.
+//! One task reads a stream's requests and passes them to the [hub](crate::watch). The responses come from a queue that the hub fills, and
+//! each change is encoded once for all its watchers. A client that half-closes the stream keeps its watches. The stream ends when the
+//! client disconnects or the hub ends it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use concur_proto::etcdserverpb::watch_create_request::FilterType;
@@ -20,20 +20,20 @@ use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EnabledCompre
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Etcd, Identity, check_version, errors, key_value, refused, wants_leader};
+use super::{Etcd, Identity, check_client_version, errors, key_value, refusal_status, requires_leader};
 use crate::auth::Credentials;
-use crate::metrics::{Call, Ending};
-use crate::serve::Answering;
-use crate::watch::{self, Ask, Backlog, Change, Create, Inlet, Kind, StreamId, WatchRequest, queue};
+use crate::metrics::{Call, CountedStream};
+use crate::serve::ResponseFuture;
+use crate::watch::{self, Backlog, Change, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue};
 
-/// Responses queued for one stream.
+/// The maximum number of responses queued for one stream.
 const RESPONSES_MAX: usize = 256;
 
-/// Bytes of responses queued for one stream.
+/// The maximum total size of the responses queued for one stream.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// Serves one stream of watches.
-pub(crate) fn serve_watch(etcd: Etcd, request: HttpRequest<Body>) -> Answering {
+/// Serves one watch stream.
+pub(crate) fn serve_watch(etcd: Etcd, request: HttpRequest<Body>) -> ResponseFuture {
     let bytes_max = etcd.message_bytes_max();
     Box::pin(async move {
         let mut grpc = Grpc::new(WatchCodec(etcd.identity())).apply_max_message_size_config(Some(bytes_max), None);
@@ -52,8 +52,8 @@ struct WatchService(Etcd);
 
 impl StreamingService<PbRequest> for WatchService {
     type Response = watch::Response;
-    type ResponseStream = Ending<Told>;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Ending<Told>>, Status>> + Send>>;
+    type ResponseStream = CountedStream<WatchResponseStream>;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<CountedStream<WatchResponseStream>>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Streaming<PbRequest>>) -> Self::Future {
         let etcd = self.0.clone();
@@ -62,54 +62,59 @@ impl StreamingService<PbRequest> for WatchService {
 }
 
 impl Etcd {
-    async fn do_watch(&self, request: Request<Streaming<PbRequest>>) -> Result<Response<Told>, Status> {
-        let needs_leader = wants_leader(request.metadata());
-        check_version(request.metadata())?;
+    async fn do_watch(&self, request: Request<Streaming<PbRequest>>) -> Result<Response<WatchResponseStream>, Status> {
+        let needs_leader = requires_leader(request.metadata());
+        check_client_version(request.metadata())?;
         let stream = StreamId::next();
-        let (outlet, inlet) = queue(self.store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
-        let open = WatchRequest { stream, ask: Ask::Open { outlet, needs_leader } };
-        self.store.watch(open).await.map_err(refused)?;
-        let shown = Credentials::of(request.metadata(), request.extensions());
-        tokio::spawn(self.clone().read_asks(stream, shown, request.into_inner(), inlet.backlog()));
-        Ok(Response::new(Told(inlet)))
+        let (sender, inlet) = queue(self.store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+        let open = WatchRequest { stream, action: WatchAction::Open { sender, needs_leader } };
+        self.store.watch(open).await.map_err(refusal_status)?;
+        let credentials = Credentials::from_request(request.metadata(), request.extensions());
+        tokio::spawn(self.clone().read_requests(stream, credentials, request.into_inner(), inlet.backlog()));
+        Ok(Response::new(WatchResponseStream(inlet)))
     }
 
-    async fn read_asks(self, stream: StreamId, shown: Credentials, mut asks: Streaming<PbRequest>, mut backlog: Backlog) {
+    async fn read_requests(self, stream: StreamId, credentials: Credentials, mut requests: Streaming<PbRequest>, mut backlog: Backlog) {
         loop {
-            // Flow control holds the client back until it has read its answers.
+            // Apply backpressure until the client has read its responses.
             if backlog.wait_for(|is_long| !is_long).await.is_err() {
                 return;
             }
-            let request = match asks.message().await {
+            let request = match requests.message().await {
                 Ok(Some(request)) => request,
                 Ok(None) => return,
-                // The client is gone, or sent what cannot be read.
+                // The client disconnected or sent an undecodable message.
                 Err(status) => {
-                    let status = errors::of_a_message(status);
-                    let ask = Ask::Fail(watch::Ended::Unread { code: status.code() as i32, why: status.message().to_owned() });
-                    let _ = self.store.watch(WatchRequest { stream, ask }).await;
+                    let status = errors::translate_decode_error(status);
+                    let action = WatchAction::Fail(watch::StreamEndReason::InvalidRequest {
+                        code: status.code() as i32,
+                        message: status.message().to_owned(),
+                    });
+                    let _ = self.store.watch(WatchRequest { stream, action }).await;
                     return;
                 }
             };
-            let ask = match request.request_union {
-                Some(RequestUnion::CreateRequest(create)) => match self.caller_again(Call::Watch, &shown).await {
-                    Ok(caller) => Ask::Create(Create { asker: caller.asker, ..convert(create) }),
-                    Err(status) => Ask::Create(Create { refused: Some(errors::in_a_watch(&status)), ..convert(create) }),
+            let action = match request.request_union {
+                Some(RequestUnion::CreateRequest(create)) => match self.reauthenticate(Call::Watch, &credentials).await {
+                    Ok(caller) => WatchAction::Create(WatchSpec { caller: caller.asker, ..convert_create(create) }),
+                    Err(status) => {
+                        WatchAction::Create(WatchSpec { auth_error: Some(errors::format_cancel_reason(&status)), ..convert_create(create) })
+                    }
                 },
-                Some(RequestUnion::CancelRequest(cancel)) => Ask::Cancel(cancel.watch_id),
-                Some(RequestUnion::ProgressRequest(_)) => Ask::Progress,
+                Some(RequestUnion::CancelRequest(cancel)) => WatchAction::Cancel(cancel.watch_id),
+                Some(RequestUnion::ProgressRequest(_)) => WatchAction::Progress,
                 None => continue,
             };
-            if self.store.watch(WatchRequest { stream, ask }).await.is_err() {
+            if self.store.watch(WatchRequest { stream, action }).await.is_err() {
                 return;
             }
         }
     }
 }
 
-fn convert(create: WatchCreateRequest) -> Create {
+fn convert_create(create: WatchCreateRequest) -> WatchSpec {
     let filters = |kind: FilterType| create.filters.contains(&(kind as i32));
-    Create {
+    WatchSpec {
         no_put: filters(FilterType::Noput),
         no_delete: filters(FilterType::Nodelete),
         id: create.watch_id,
@@ -118,25 +123,25 @@ fn convert(create: WatchCreateRequest) -> Create {
         start: create.start_revision,
         prev_kv: create.prev_kv,
         fragment: create.fragment,
-        notify: create.progress_notify,
-        ..Create::default()
+        progress_notify: create.progress_notify,
+        ..WatchSpec::default()
     }
 }
 
-/// A stream's responses, ending with a status that etcd's clients know.
+/// A stream's responses, ending with a status that etcd's clients recognise.
 #[derive(Debug)]
-struct Told(Inlet);
+struct WatchResponseStream(ResponseReceiver);
 
-impl Stream for Told {
+impl Stream for WatchResponseStream {
     type Item = Result<watch::Response, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Pin::new(&mut self.0).poll_next(cx).map(|told| told.map(|told| told.map_err(errors::ended)))
+        Pin::new(&mut self.0).poll_next(cx).map(|item| item.map(|item| item.map_err(errors::watch_end_status)))
     }
 }
 
-/// A response without its changes.
-fn head(identity: Identity, response: &watch::Response) -> WatchResponse {
+/// Converts a response, without its events.
+fn response_head(identity: Identity, response: &watch::Response) -> WatchResponse {
     let header = ResponseHeader {
         cluster_id: identity.cluster,
         member_id: identity.member,
@@ -145,21 +150,23 @@ fn head(identity: Identity, response: &watch::Response) -> WatchResponse {
     };
     let head = WatchResponse { header: Some(header), watch_id: response.watch, ..WatchResponse::default() };
     match &response.kind {
-        Kind::Created => WatchResponse { created: true, ..head },
-        Kind::NotCreated(why) => WatchResponse { created: true, canceled: true, cancel_reason: errors::not_watched(why), ..head },
-        Kind::Cancelled => WatchResponse { canceled: true, ..head },
-        Kind::Aborted(why) => {
-            // etcd's Go client drops the reason of a watch that was already created.
-            tracing::warn!("a watch is cancelled: {why}");
-            WatchResponse { canceled: true, cancel_reason: format!("concur: {why}"), ..head }
+        ResponseKind::Created => WatchResponse { created: true, ..head },
+        ResponseKind::CreateFailed(reason) => {
+            WatchResponse { created: true, canceled: true, cancel_reason: errors::watch_creation_reason(reason), ..head }
         }
-        Kind::Compacted(oldest) => WatchResponse { canceled: true, compact_revision: oldest.0, ..head },
-        Kind::Changes { more, .. } => WatchResponse { fragment: *more, ..head },
+        ResponseKind::Cancelled => WatchResponse { canceled: true, ..head },
+        ResponseKind::Aborted(reason) => {
+            // etcd's Go client drops the reason of a watch that was already created.
+            tracing::warn!("a watch is cancelled: {reason}");
+            WatchResponse { canceled: true, cancel_reason: format!("concur: {reason}"), ..head }
+        }
+        ResponseKind::Compacted(oldest) => WatchResponse { canceled: true, compact_revision: oldest.0, ..head },
+        ResponseKind::Changes { more, .. } => WatchResponse { fragment: *more, ..head },
     }
 }
 
-/// A change as a field of a response.
-fn event(change: &Change) -> Bytes {
+/// Encodes a change as the `events` field of a response.
+fn encode_event(change: &Change) -> Bytes {
     let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };
     let event =
         mvccpb::Event { r#type: kind as i32, kv: Some(key_value(change.key_value())), prev_kv: change.previous().cloned().map(key_value) };
@@ -169,15 +176,15 @@ fn event(change: &Change) -> Bytes {
     out.freeze()
 }
 
-/// Writes a response. Protocol Buffers allow the concatenation of two encodings: its own head, and changes that others get too.
-fn put(identity: Identity, response: &watch::Response, out: &mut impl BufMut) {
-    out.put_slice(&head(identity, response).encode_to_vec());
-    if let Kind::Changes { changes, .. } = &response.kind {
-        changes.iter().for_each(|change| out.put_slice(change.encoded(event)));
+/// Encodes a response. Concatenated protobuf encodings merge, so the per-watcher head is followed by the shared, pre-encoded events.
+fn encode_response(identity: Identity, response: &watch::Response, out: &mut impl BufMut) {
+    out.put_slice(&response_head(identity, response).encode_to_vec());
+    if let ResponseKind::Changes { changes, .. } = &response.kind {
+        changes.iter().for_each(|change| out.put_slice(change.encoded(encode_event)));
     }
 }
 
-/// Reads requests as usual, and writes responses whose changes are encoded once for all.
+/// A codec that decodes requests normally and reuses pre-encoded events in responses.
 #[derive(Debug, Clone, Copy)]
 struct WatchCodec(Identity);
 
@@ -201,7 +208,7 @@ impl Encoder for WatchCodec {
     type Error = Status;
 
     fn encode(&mut self, response: watch::Response, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        put(self.0, &response, out);
+        encode_response(self.0, &response, out);
         Ok(())
     }
 }
@@ -221,19 +228,19 @@ mod tests {
     use concur_kv::{Command, Config, Kv, Put, Revision};
 
     #[test]
-    fn a_response_in_parts_reads_as_a_response() {
+    fn concatenated_encoding_decodes_as_one_response() {
         let mut kv = Kv::new(Config::default());
         kv.execute(&Command::Put(Put { key: "k".into(), value: "v".into(), ..Put::default() }), 0);
         let history: Vec<_> = kv.history(Revision(2), Revision(2)).expect("a history").collect();
         let changes: Vec<_> = history[0].records.iter().map(|record| Change::new(record, None)).collect();
-        let kind = Kind::Changes { changes: [&changes[..], &changes[..]].concat(), more: true };
+        let kind = ResponseKind::Changes { changes: [&changes[..], &changes[..]].concat(), more: true };
         let response = watch::Response { watch: 3, revision: Revision(9), term: 5, kind };
         let identity = Identity { cluster: 1, member: 2 };
         let mut out = Vec::new();
-        put(identity, &response, &mut out);
-        let read = WatchResponse::decode(&out[..]).expect("a response");
-        let events = read.events.iter().map(|event| event.kv.as_ref().map(|kv| (&kv.key[..], &kv.value[..], kv.mod_revision)));
+        encode_response(identity, &response, &mut out);
+        let decoded = WatchResponse::decode(&out[..]).expect("a response");
+        let events = decoded.events.iter().map(|event| event.kv.as_ref().map(|kv| (&kv.key[..], &kv.value[..], kv.mod_revision)));
         assert_eq!(events.collect::<Vec<_>>(), [Some((&b"k"[..], &b"v"[..], 2)); 2]);
-        assert_eq!(WatchResponse { events: Vec::new(), ..read }, WatchResponse { fragment: true, ..head(identity, &response) });
+        assert_eq!(WatchResponse { events: Vec::new(), ..decoded }, WatchResponse { fragment: true, ..response_head(identity, &response) });
     }
 }

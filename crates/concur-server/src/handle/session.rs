@@ -1,43 +1,55 @@
-//! Commands of one client that are applied at most once, however often they are sent.
+//! Client sessions, whose commands are applied at most once however often they are retried.
 
-use super::{Answer, Handle, InSession, Refused};
+use super::{Answer, Handle, Refused, SessionPosition};
 use crate::random::random;
 use bytes::Bytes;
 use concur_core::{SessionId, StateMachine};
 use std::time::Duration;
 
-/// A session of one group, which every member knows: a command whose outcome is unknown ([`Refused::Unknown`]) is sent
-/// [again](Session::again), to the same member or another, and is applied once.
+/// A client session with one group, known to all its members. A command whose outcome is unknown ([`Refused::Unauthenticated`]) can be
+/// [retried](Session::retry) on any member, and is applied only once.
 ///
-/// A session that sends nothing for ten minutes expires ([`Refused::NoSession`]).
+/// A session expires after ten minutes of inactivity ([`Refused::NoSession`]).
 #[derive(Debug)]
 pub struct Session {
     id: SessionId,
-    /// The number of the latest command; the first is 1.
+    /// The sequence number of the latest command, starting at 1.
     number: u64,
-    latest: Bytes,
+    last_command: Bytes,
 }
 
 impl Session {
     /// Opens a session through a member.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`Handle::open_session`].
     pub async fn open<M: StateMachine>(handle: &Handle<M>, timeout: Duration) -> Result<Self, Refused> {
         let id = SessionId(random().max(1));
         handle.open_session(id, timeout).await?;
-        Ok(Self { id, number: 0, latest: Bytes::new() })
+        Ok(Self { id, number: 0, last_command: Bytes::new() })
     }
 
     /// Sends the next command through a member, and waits for its reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`Handle::execute`], and with [`Refused::NoSession`] if the session has expired.
     pub async fn execute<M: StateMachine>(&mut self, handle: &Handle<M>, command: Bytes, timeout: Duration) -> Answer {
-        (self.number, self.latest) = (self.number + 1, command);
-        self.again(handle, timeout).await
+        (self.number, self.last_command) = (self.number + 1, command);
+        self.retry(handle, timeout).await
     }
 
-    /// Sends the latest command once more, if there was one. If it was applied already, its reply comes again.
-    pub async fn again<M: StateMachine>(&self, handle: &Handle<M>, timeout: Duration) -> Answer {
+    /// Resends the latest command. If it was already applied, returns its original reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`execute`](Self::execute), and with [`Refused::NoSession`] if no command has been sent yet.
+    pub async fn retry<M: StateMachine>(&self, handle: &Handle<M>, timeout: Duration) -> Answer {
         if self.number == 0 {
             return Err(Refused::NoSession);
         }
-        let place = InSession { session: self.id, number: self.number, received_below: self.number };
-        handle.execute(Some(place), self.latest.clone(), timeout).await
+        let position = SessionPosition { session: self.id, number: self.number, received_below: self.number };
+        handle.execute(Some(position), self.last_command.clone(), timeout).await
     }
 }

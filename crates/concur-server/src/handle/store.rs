@@ -1,10 +1,10 @@
-//! The request handle of a key-value store: what front ends hold.
+//! The request handle of a key-value store, which frontends use.
 //!
-//! It adds to the [`Handle`] of every group what only a store has: watches, state that requests read without asking the node ([`Pulse`]),
-//! and the kinds of refusal that a store's clients distinguish.
+//! It extends the generic [`Handle`] with the parts specific to stores: watches, state that requests read without a round trip to the
+//! driver ([`ServingState`]), and the errors that a store's clients distinguish.
 //!
-//! Everything waiting is bounded: the queue of requests, that of watches, and commands under way by [`StoreLimits::in_flight_bytes_max`].
-//! Beyond any, a request is refused at once with [`Refusal::Busy`].
+//! The request queue and the watch queue are bounded, and in-flight commands are limited by [`StoreLimits::in_flight_bytes_max`]. A request
+//! that exceeds any limit is rejected immediately with [`StoreRequestError::Busy`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,11 +17,12 @@ use concur_peers::Change;
 use tokio::sync::mpsc;
 
 use super::{
-    Answer, Consistency, DefragmentError, GroupStatus, Handle, Kept, Level, MemberStatus, Pulse, Refused, TOKEN_TTL, TokenAnswer, Tokened,
+    Answer, Consistency, DefragmentError, GroupStatus, Handle, Level, MemberStatus, Refused, ServingState, SnapshotSource, TOKEN_TTL,
+    TokenRequest, TokenResult,
 };
 use crate::watch::WatchRequest;
 
-/// Requests of watches that may wait.
+/// The maximum number of queued watch requests.
 const WATCH_REQUESTS_MAX: usize = 16 << 10;
 /// How long a defragmentation waits for a compaction, and how often it checks.
 const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -29,31 +30,31 @@ const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a request failed, or why its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// A queue is full; nothing was done.
-    #[error("too many requests wait; ask again later")]
+pub enum StoreRequestError {
+    /// A queue is full; the request had no effect.
+    #[error("too many requests are queued; retry later")]
     Busy,
-    /// The deadline passed. A command may be applied yet.
-    #[error("the deadline passed before the request was decided")]
+    /// The deadline passed. A command may still be applied.
+    #[error("the deadline passed before the request was committed")]
     TimedOut,
-    /// The deadline passed while no leader was known. A command may be applied yet.
+    /// The deadline passed while no leader was known. A command may still be applied.
     #[error("no leader is known")]
     NoLeader,
-    /// The disk is full; nothing was done. Deleting and compacting go on.
+    /// The disk is full; the request had no effect. Deletions and compactions are still accepted.
     #[error("the disk is full")]
     NoSpace,
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopped,
-    /// The node cannot do this.
+    /// The node does not support the request.
     #[error("{0}")]
     Unsupported(&'static str),
 }
 
-/// Bounds of what may wait at a handle.
+/// The limits of a store's handle.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreLimits {
-    /// Bytes of commands that were sent and not answered.
+    /// The maximum total size of the commands that await a response.
     pub in_flight_bytes_max: usize,
     /// How long a simple token lives after its last use.
     pub token_ttl: Duration,
@@ -68,18 +69,18 @@ impl Default for StoreLimits {
 /// A member as etcd's clients see it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member {
-    /// Its id in the cluster.
+    /// The member's id.
     pub id: u64,
-    /// Its name; empty before it first started.
+    /// The member's name; empty until its first start.
     pub name: String,
-    /// Where peers reach it.
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// The member's client URLs.
     pub client_urls: Vec<String>,
-    /// Whether it does not vote.
+    /// Whether the member is a non-voter.
     pub observer: bool,
-    /// Its number in the group.
-    pub number: ReplicaId,
+    /// The member's replica id in the group.
+    pub replica_id: ReplicaId,
 }
 
 impl From<MemberStatus> for Member {
@@ -88,50 +89,50 @@ impl From<MemberStatus> for Member {
         let MemberStatus { member, node, client_urls, .. } = status;
         let peer_urls = urls(&member.peer);
         let client_urls = if client_urls.is_empty() { urls(&member.client) } else { client_urls };
-        Self { id: node, name, peer_urls, client_urls, observer: !member.role.votes(), number: member.id }
+        Self { id: node, name, peer_urls, client_urls, observer: !member.role.votes(), replica_id: member.id }
     }
 }
 
-/// An address as a list of URLs; none if it is empty.
+/// Converts an address to a list of URLs, which is empty if the address is.
 pub(crate) fn urls(address: &str) -> Vec<String> {
     if address.is_empty() { Vec::new() } else { vec![concur_tls::url(address)] }
 }
 
-/// What a node knows of itself and of one store, at one moment.
+/// The status of a node and one of its stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
-    /// The configuration in force.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// The strategy in force.
+    /// The current strategy.
     pub strategy: &'static str,
-    /// The member that leads, or 0.
+    /// The leader's member id, or 0.
     pub leader: u64,
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// How many commands or batches of this epoch are decided.
+    /// The number of commands or batches committed in this epoch.
     pub decided: u64,
-    /// How many are applied.
+    /// The number of those that are applied.
     pub executed: u64,
-    /// Proposals that wait for their decision.
+    /// The number of uncommitted proposals.
     pub pending: u64,
-    /// Proposals that failed, ever.
+    /// The total number of failed proposals.
     pub failed: u64,
-    /// Whether this node does not vote.
+    /// Whether this node is a non-voter.
     pub observer: bool,
-    /// All members, in the order of their numbers.
+    /// All members, sorted by replica id.
     pub members: Vec<Member>,
-    /// Bytes that the storage takes on disk.
+    /// The size of the storage on disk.
     pub storage_bytes: u64,
-    /// Of these, how many are in use.
+    /// The part of `storage_bytes` that is in use.
     pub storage_used_bytes: u64,
-    /// What is wrong, in words.
+    /// Descriptions of current errors.
     pub errors: Vec<String>,
     /// The group's feature level.
     pub level: u32,
 }
 
 impl Status {
-    /// etcd's raft index, which never falls and is the same on all members.
+    /// The equivalent of etcd's Raft index. It never decreases and is the same on all members.
     #[cfg(feature = "serve")]
     pub(crate) fn applied_index(&self) -> u64 {
         const INDEXES_PER_EPOCH: u64 = 1_000_000_000_000;
@@ -165,7 +166,7 @@ impl From<GroupStatus> for Status {
 pub struct StoreHandle {
     group: Handle<Kv>,
     watches: mpsc::Sender<WatchRequest>,
-    pulse: Arc<Pulse>,
+    serving_state: Arc<ServingState>,
     in_flight_bytes: Arc<AtomicUsize>,
     in_flight_bytes_max: usize,
 }
@@ -174,62 +175,72 @@ pub struct StoreHandle {
 pub type WatchRequests = mpsc::Receiver<WatchRequest>;
 
 impl StoreHandle {
-    /// Returns the store's handle, the state that the node keeps current, and the queue of watch requests.
-    pub fn new(group: Handle<Kv>, limits: StoreLimits) -> (Self, Arc<Pulse>, WatchRequests) {
+    /// Returns the store's handle, the serving state for the node to update, and the queue of watch requests.
+    pub fn new(group: Handle<Kv>, limits: StoreLimits) -> (Self, Arc<ServingState>, WatchRequests) {
         let (watches, receiver) = mpsc::channel(WATCH_REQUESTS_MAX);
-        let pulse = Arc::new(Pulse::new(limits.token_ttl));
+        let serving_state = Arc::new(ServingState::new(limits.token_ttl));
         let in_flight_bytes_max = limits.in_flight_bytes_max;
-        (Self { group, watches, pulse: pulse.clone(), in_flight_bytes: Arc::default(), in_flight_bytes_max }, pulse, receiver)
+        (
+            Self { group, watches, serving_state: serving_state.clone(), in_flight_bytes: Arc::default(), in_flight_bytes_max },
+            serving_state,
+            receiver,
+        )
     }
 
-    /// The state that can be read without asking the node.
-    pub fn pulse(&self) -> &Arc<Pulse> {
-        &self.pulse
+    /// The state that can be read without a round trip to the driver.
+    pub fn serving_state(&self) -> &Arc<ServingState> {
+        &self.serving_state
     }
 
     /// Proposes a command and waits for its reply.
-    pub async fn execute(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Refusal> {
-        let _load = self.admit(command.len())?;
-        match self.group.execute_by(None, command.clone(), deadline).await {
-            Err(Refused::Busy) if self.pulse.is_full() && takes_space(&command) => Err(Refusal::NoSpace),
-            answer => self.answer(answer),
+    pub async fn execute(&self, command: Bytes, deadline: Instant) -> Result<Bytes, StoreRequestError> {
+        let _guard = self.admit(command.len())?;
+        match self.group.execute_until(None, command.clone(), deadline).await {
+            Err(Refused::Busy) if self.serving_state.is_full() && needs_space(&command) => Err(StoreRequestError::NoSpace),
+            answer => self.reply_body(answer),
         }
     }
 
-    /// Computes something from the state, at the consistency `level`.
-    pub async fn read<T, F>(&self, level: impl Into<Consistency>, footprint: Footprint, deadline: Instant, ask: F) -> Result<T, Refusal>
+    /// Calls `read_fn` with the state, at the consistency `level`.
+    pub async fn read<T, F>(
+        &self,
+        level: impl Into<Consistency>,
+        footprint: Footprint,
+        deadline: Instant,
+        read_fn: F,
+    ) -> Result<T, StoreRequestError>
     where
         T: Send + 'static,
         F: FnOnce(&Kv) -> T + Send + 'static,
     {
-        let looked = self.group.look_by(level.into(), footprint, deadline, ask).await;
-        looked.map(|(answer, _)| answer).map_err(|refused| self.refusal(refused))
+        let result = self.group.read_until(level.into(), footprint, deadline, read_fn).await;
+        result.map(|(answer, _)| answer).map_err(|refused| self.to_store_error(refused))
     }
 
     /// Sends a request with the client's read token; see [`Handle::with_token`].
-    pub(crate) async fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> TokenAnswer {
-        self.group.with_token(token, what, timeout).await
+    pub(crate) async fn with_token(&self, token: ReadToken, kind: TokenRequest, timeout: Duration) -> TokenResult {
+        self.group.with_token(token, kind, timeout).await
     }
 
-    /// Passes a request to the store's watches, waiting for room in their queue.
-    pub async fn watch(&self, request: WatchRequest) -> Result<(), Refusal> {
-        self.watches.send(request).await.map_err(|_| Refusal::Stopped)
+    /// Passes a request to the store's watch hub, waiting for capacity in its queue.
+    pub async fn watch(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
+        self.watches.send(request).await.map_err(|_| StoreRequestError::Stopped)
     }
 
-    /// Passes a request to the store's watches if there is room for it.
-    pub fn try_watch(&self, request: WatchRequest) -> Result<(), Refusal> {
+    /// Passes a request to the store's watch hub, or fails if its queue is full.
+    pub fn try_watch(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
         self.watches.try_send(request).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => Refusal::Busy,
-            mpsc::error::TrySendError::Closed(_) => Refusal::Stopped,
+            mpsc::error::TrySendError::Full(_) => StoreRequestError::Busy,
+            mpsc::error::TrySendError::Closed(_) => StoreRequestError::Stopped,
         })
     }
 
-    /// What the node knows.
-    pub async fn status(&self) -> Result<Status, Refusal> {
-        self.group.status().await.map(Status::from).map_err(|refused| self.refusal(refused))
+    /// Returns the status of the node and the store.
+    pub async fn status(&self) -> Result<Status, StoreRequestError> {
+        self.group.status().await.map(Status::from).map_err(|refused| self.to_store_error(refused))
     }
 
-    /// The namespace's name, if its `NOSPACE` alarm is armed. This does not wait for the store.
+    /// Returns the namespace's name if its `NOSPACE` alarm is active. This does not wait for the store.
     #[cfg(feature = "serve")]
     pub(crate) async fn name_if_over_quota(&self) -> Option<String> {
         let status = self.group.status().await.ok()?;
@@ -237,24 +248,24 @@ impl StoreHandle {
     }
 
     /// Changes the membership; the reply is an encoded [`concur_peers::Outcome`].
-    pub async fn change(&self, change: Change, deadline: Instant) -> Result<Bytes, Refusal> {
-        self.answer(self.group.change_by(change, deadline).await)
+    pub async fn change(&self, change: Change, deadline: Instant) -> Result<Bytes, StoreRequestError> {
+        self.reply_body(self.group.change_until(change, deadline).await)
     }
 
-    /// Has the storage engine give unused space back to the file system, including what the latest compaction frees.
-    pub async fn defragment(&self) -> Result<(), Refusal> {
+    /// Returns the storage engine's unused space to the file system, including the space that the latest compaction frees.
+    pub async fn defragment(&self) -> Result<(), StoreRequestError> {
         self.await_compaction().await;
         self.group.defragment().await.map_err(|error| match error {
-            DefragmentError::Busy => Refusal::Busy,
-            DefragmentError::NoSpace => Refusal::NoSpace,
-            DefragmentError::Stopped => Refusal::Stopped,
+            DefragmentError::Busy => StoreRequestError::Busy,
+            DefragmentError::NoSpace => StoreRequestError::NoSpace,
+            DefragmentError::Stopped => StoreRequestError::Stopped,
         })
     }
 
-    /// Waits until the compacted versions are removed. That takes commands, so it gives up without a leader.
+    /// Waits until the compacted versions are removed. Removal needs commands to be committed, so this gives up if there is no leader.
     async fn await_compaction(&self) {
-        let (until, mut level) = (Instant::now() + COMPACTION_WAIT_MAX, Level::Strong);
-        while self.pulse.leader() != 0 && Instant::now() < until {
+        let (wait_deadline, mut level) = (Instant::now() + COMPACTION_WAIT_MAX, Level::Strong);
+        while self.serving_state.leader() != 0 && Instant::now() < wait_deadline {
             // The first read is linearizable: another member may have acknowledged the compaction.
             let deadline = Instant::now() + Duration::from_secs(2);
             if self.read(level, Footprint::Everything, deadline, Kv::is_compacting).await == Ok(false) {
@@ -265,47 +276,48 @@ impl StoreHandle {
         }
     }
 
-    /// The state in the engine. It includes every write acknowledged so far, if the other members answer before the deadline.
-    pub async fn kept(&self, deadline: Instant) -> Result<Kept, Refusal> {
-        self.group.kept_by(deadline).await.map_err(|refused| self.refusal(refused))
+    /// Returns access to the state in the engine. It includes every write acknowledged so far, if the other members respond before the
+    /// deadline.
+    pub async fn snapshot_source(&self, deadline: Instant) -> Result<SnapshotSource, StoreRequestError> {
+        self.group.snapshot_source_until(deadline).await.map_err(|refused| self.to_store_error(refused))
     }
 
-    fn answer(&self, answer: Answer) -> Result<Bytes, Refusal> {
-        answer.map(|reply| reply.body).map_err(|refused| self.refusal(refused))
+    fn reply_body(&self, answer: Answer) -> Result<Bytes, StoreRequestError> {
+        answer.map(|reply| reply.body).map_err(|refused| self.to_store_error(refused))
     }
 
-    pub(crate) fn refusal(&self, refused: Refused) -> Refusal {
+    pub(crate) fn to_store_error(&self, refused: Refused) -> StoreRequestError {
         match refused {
-            Refused::Busy => Refusal::Busy,
-            Refused::Unknown if self.group.is_closed() => Refusal::Stopped,
-            Refused::Expired | Refused::Unknown if self.pulse.leader() == 0 => Refusal::NoLeader,
-            Refused::Expired | Refused::Unknown => Refusal::TimedOut,
-            Refused::Stopping => Refusal::Stopped,
-            Refused::NoSession => Refusal::Unsupported("the session is not known"),
-            Refused::NeedsQuery => Refusal::Unsupported("in a namespace ordered per key this reads one key at a time"),
-            Refused::TooLarge => Refusal::Unsupported("the command is larger than a message can carry"),
+            Refused::Busy => StoreRequestError::Busy,
+            Refused::Unknown if self.group.is_closed() => StoreRequestError::Stopped,
+            Refused::Expired | Refused::Unknown if self.serving_state.leader() == 0 => StoreRequestError::NoLeader,
+            Refused::Expired | Refused::Unknown => StoreRequestError::TimedOut,
+            Refused::Stopping => StoreRequestError::Stopped,
+            Refused::NoSession => StoreRequestError::Unsupported("the session is not known"),
+            Refused::NeedsQuery => StoreRequestError::Unsupported("a namespace ordered per key can read only one key at a time"),
+            Refused::TooLarge => StoreRequestError::Unsupported("the command is larger than a message can carry"),
         }
     }
 
-    fn admit(&self, bytes: usize) -> Result<Load<'_>, Refusal> {
-        let load = Load { bytes, total: &self.in_flight_bytes };
-        let before = load.total.fetch_add(bytes, Ordering::Relaxed);
-        if before.saturating_add(bytes) > self.in_flight_bytes_max { Err(Refusal::Busy) } else { Ok(load) }
+    fn admit(&self, bytes: usize) -> Result<InFlightGuard<'_>, StoreRequestError> {
+        let guard = InFlightGuard { bytes, total: &self.in_flight_bytes };
+        let before = guard.total.fetch_add(bytes, Ordering::Relaxed);
+        if before.saturating_add(bytes) > self.in_flight_bytes_max { Err(StoreRequestError::Busy) } else { Ok(guard) }
     }
 }
 
-/// Whether a command may make the store larger. On a full disk the others go on, from the reserve.
-pub(crate) fn takes_space(command: &Bytes) -> bool {
+/// Whether a command may grow the store. When the disk is full, other commands still succeed by using the reserve.
+pub(crate) fn needs_space(command: &Bytes) -> bool {
     Command::from_bytes(command).map_or(true, |command| command.may_grow_store())
 }
 
 /// Bytes counted as in flight until this is dropped.
-struct Load<'a> {
+struct InFlightGuard<'a> {
     bytes: usize,
     total: &'a AtomicUsize,
 }
 
-impl Drop for Load<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }

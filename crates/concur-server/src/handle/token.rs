@@ -1,30 +1,30 @@
-//! Requests with a read token, which orders them after what their client has read and written at any member.
+//! Requests with a read token, which orders them after the client's earlier reads and writes on any member.
 
-use super::{Answer, Ask, Handle, InSession, Refused, Reply};
+use super::{Answer, GroupRequest, Handle, Refused, Reply, SessionPosition};
 use bytes::Bytes;
-use concur_core::{Freshness, OtherHistory, ReadToken, StateMachine};
+use concur_core::{Freshness, HistoryMismatch, ReadToken, StateMachine};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// The feature level from which on members know the number of their history, without which no token can be trusted.
+/// The lowest feature level at which members track their history number, which is needed to validate a token.
 pub(crate) const TOKEN_LEVEL: u32 = 2;
 
-/// The share of a read's time after which it is answered at a weaker level, if the client allows that.
-const FIRST_SHARE: f64 = 0.75;
+/// The share of a read's timeout after which it falls back to a weaker level, if the client allows that.
+const FIRST_ATTEMPT_SHARE: f64 = 0.75;
 
-/// What a caller asks of a read.
+/// The options of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReadOptions {
-    /// The level; if `None`, that of the namespace.
+    /// The read level, or `None` for the namespace's default.
     pub level: Option<Freshness>,
-    /// Whether the member may answer at the level `eventual` if it cannot serve the level in time.
+    /// Whether the member may fall back to `eventual` if it cannot serve the requested level in time.
     pub degrade: bool,
 }
 
-/// What is asked with a token.
+/// A request that is made with a read token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Tokened {
-    /// Answer a query in the state machine's encoding.
+pub enum TokenRequest {
+    /// Run a query in the state machine's encoding.
     Read {
         /// The read's consistency level.
         level: Freshness,
@@ -36,45 +36,53 @@ pub enum Tokened {
         /// The consistency level to wait for.
         level: Freshness,
     },
-    /// Return at once, with no data and a token that covers all earlier reads on this member.
-    Covered {
+    /// Return immediately, with no data and a token that covers all earlier reads on this member.
+    Refresh {
         /// Whether the client wrote.
-        wrote: bool,
+        is_write: bool,
     },
     /// Apply a command.
     Write {
-        /// Its place in a session, if it has one.
-        session: Option<InSession>,
-        /// In the state machine's encoding.
+        /// The command's position in a session, if any.
+        session: Option<SessionPosition>,
+        /// The command, in the state machine's encoding.
         body: Bytes,
     },
 }
 
-/// Why a request with a token was refused.
+/// Why a request with a token was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
-    /// For a reason that also applies to requests without a token.
+    /// An error that also applies to requests without a token.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The token is from another history, so the writes that it covers may be gone.
+    /// The token is from another history, so the writes that it covers may be lost.
     #[error(transparent)]
-    OtherHistory(#[from] OtherHistory),
-    /// Some member runs an earlier release.
-    #[error("levels that use a token are served once every member runs this release")]
+    OtherHistory(#[from] HistoryMismatch),
+    /// Some member runs a release that does not support tokens.
+    #[error("read levels that use a token are available only once every member runs this release")]
     TooEarly,
 }
 
-/// An answer, and the token that covers it.
-pub type TokenAnswer = Result<(Reply, ReadToken), TokenRefused>;
+/// A reply and the token that covers it, or an error.
+pub type TokenResult = Result<(Reply, ReadToken), TokenRefused>;
 
 impl<M: StateMachine> Handle<M> {
-    /// Sends a request with the client's read token. The token that comes back covers this answer too.
-    pub async fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> TokenAnswer {
+    /// Sends a request with the client's read token. The returned token also covers this reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`TokenRefused`] if the token is from another history, some member does not support tokens, or the request itself fails.
+    pub async fn with_token(&self, token: ReadToken, kind: TokenRequest, timeout: Duration) -> TokenResult {
         let deadline = Instant::now() + timeout;
-        self.ask(|reply| Ask::Token { token, what, deadline, reply }).await?
+        self.request(|reply| GroupRequest::Token { token, kind, deadline, reply }).await?
     }
 
-    /// Answers a query at the level that `options` names, or else at `default`. Returns the level served too.
+    /// Runs a query at the level in `options`, or else at `default`. Also returns the level that was served.
+    ///
+    /// # Errors
+    ///
+    /// The result is an error in the same cases as for [`with_token`](Self::with_token).
     pub async fn read(
         &self,
         token: ReadToken,
@@ -82,43 +90,43 @@ impl<M: StateMachine> Handle<M> {
         default: Freshness,
         body: Bytes,
         timeout: Duration,
-    ) -> (Freshness, TokenAnswer) {
-        let read = |level, timeout| self.with_token(token.clone(), Tokened::Read { level, body: body.clone() }, timeout);
+    ) -> (Freshness, TokenResult) {
+        let read = |level, timeout| self.with_token(token.clone(), TokenRequest::Read { level, body: body.clone() }, timeout);
         let mut level = options.level.unwrap_or(default);
-        let may_be_older = options.degrade && level != Freshness::Eventual;
-        let first = if may_be_older { timeout.mul_f64(FIRST_SHARE) } else { timeout };
-        let mut answer = read(level, first).await;
+        let may_degrade = options.degrade && level != Freshness::Eventual;
+        let first_timeout = if may_degrade { timeout.mul_f64(FIRST_ATTEMPT_SHARE) } else { timeout };
+        let mut answer = read(level, first_timeout).await;
         if options.level.is_none() && matches!(answer, Err(TokenRefused::TooEarly)) {
             level = Freshness::Strong;
-            answer = read(level, first).await;
+            answer = read(level, first_timeout).await;
         }
-        if may_be_older && matches!(answer, Err(TokenRefused::Refused(_) | TokenRefused::TooEarly)) {
+        if may_degrade && matches!(answer, Err(TokenRefused::Refused(_) | TokenRefused::TooEarly)) {
             level = Freshness::Eventual;
-            answer = read(level, timeout - first).await;
+            answer = read(level, timeout - first_timeout).await;
         }
         (level, answer)
     }
 }
 
-/// A caller that waits for an answer with a token.
+/// A caller that waits for a reply and an updated token.
 pub(crate) struct TokenWaiter {
     pub(crate) token: ReadToken,
     pub(crate) wrote: bool,
-    pub(crate) reply: oneshot::Sender<TokenAnswer>,
+    pub(crate) reply: oneshot::Sender<TokenResult>,
 }
 
-impl Tokened {
-    /// Whether the answer covers something that the client wrote.
-    pub(crate) fn wrote(&self) -> bool {
-        matches!(self, Self::Write { .. } | Self::Covered { wrote: true })
+impl TokenRequest {
+    /// Whether the response covers a write by the client.
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self, Self::Write { .. } | Self::Refresh { is_write: true })
     }
 }
 
 impl TokenWaiter {
-    /// Hands over the answer, with the token as [`Position`](concur_core::Position) `at` leaves it.
-    pub(crate) fn answer(self, answer: Answer, at: Option<concur_core::Position>) {
+    /// Sends the response, with the token advanced to the given [`Position`](concur_core::Position).
+    pub(crate) fn respond(self, answer: Answer, position: Option<concur_core::Position>) {
         let Self { mut token, wrote, reply } = self;
-        at.into_iter().for_each(|at| token.note(at, wrote));
+        position.into_iter().for_each(|position| token.record(position, wrote));
         let _ = reply.send(answer.map(|reply| (reply, token)).map_err(TokenRefused::from));
     }
 }

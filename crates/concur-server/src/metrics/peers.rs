@@ -6,66 +6,66 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use super::Seconds;
+use super::DurationBuckets;
 
-/// The member that something is sent to: its id, in hexadecimal as etcd prints it.
+/// The destination member's id, in hexadecimal as etcd prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 #[allow(non_snake_case)]
-struct Receiver {
+struct ReceiverLabel {
     To: String,
 }
 
-/// The member that something came from.
+/// The source member's id.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 #[allow(non_snake_case)]
-struct Sender {
+struct SenderLabel {
     From: String,
 }
 
-/// Bytes, round trips and failures, a member each. Clones count together.
+/// Bytes, round-trip times and failures per member. Clones share the same counters.
 #[derive(Debug, Clone)]
 pub struct PeerMetrics {
-    round_trips: Family<Receiver, Histogram, Seconds>,
-    sent: Family<Receiver, Counter>,
-    failed: Family<Receiver, Counter>,
-    received: Family<Sender, Counter>,
+    round_trips: Family<ReceiverLabel, Histogram, DurationBuckets>,
+    sent: Family<ReceiverLabel, Counter>,
+    failed: Family<ReceiverLabel, Counter>,
+    received: Family<SenderLabel, Counter>,
 }
 
 /// Metrics of the stream to one member.
 #[derive(Debug, Clone)]
-pub struct ToPeer {
-    /// How long a message takes there and back, in seconds.
+pub struct OutboundMetrics {
+    /// The round-trip time in seconds.
     pub round_trips: Histogram,
     /// Bytes sent.
     pub sent: Counter,
-    /// Attempts to reach it that failed, and streams that broke.
+    /// Failed connection attempts and broken streams.
     pub failed: Counter,
 }
 
 impl Default for PeerMetrics {
     fn default() -> Self {
-        let round_trips = Family::new_with_constructor(Seconds { first: 0.0001, count: 16 });
+        let round_trips = Family::new_with_constructor(DurationBuckets { first: 0.0001, count: 16 });
         Self { round_trips, sent: Family::default(), failed: Family::default(), received: Family::default() }
     }
 }
 
 impl PeerMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("etcd_network_peer_round_trip_time_seconds", "Round trips to peers", self.round_trips.clone());
+        registry.register("etcd_network_peer_round_trip_time_seconds", "Round-trip time to peers in seconds", self.round_trips.clone());
         registry.register("etcd_network_peer_sent_bytes", "Bytes sent to peers", self.sent.clone());
-        registry.register("etcd_network_peer_sent_failures", "Attempts to reach peers that failed", self.failed.clone());
+        registry.register("etcd_network_peer_sent_failures", "Total number of failed connections to peers", self.failed.clone());
         registry.register("etcd_network_peer_received_bytes", "Bytes received from peers", self.received.clone());
     }
 
     /// The metrics of the stream to a member.
-    pub fn to(&self, node: u64) -> ToPeer {
-        let to = Receiver { To: format!("{node:x}") };
+    pub fn outbound(&self, node: u64) -> OutboundMetrics {
+        let to = ReceiverLabel { To: format!("{node:x}") };
         let (round_trips, sent) = (self.round_trips.get_or_create_owned(&to), self.sent.get_or_create_owned(&to));
-        ToPeer { round_trips, sent, failed: self.failed.get_or_create_owned(&to) }
+        OutboundMetrics { round_trips, sent, failed: self.failed.get_or_create_owned(&to) }
     }
 
-    /// Counts the bytes that come from a member.
-    pub fn from(&self, node: u64) -> Counter {
-        self.received.get_or_create_owned(&Sender { From: format!("{node:x}") })
+    /// The counter of the bytes received from a member.
+    pub fn received_bytes(&self, node: u64) -> Counter {
+        self.received.get_or_create_owned(&SenderLabel { From: format!("{node:x}") })
     }
 }

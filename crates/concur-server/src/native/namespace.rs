@@ -1,6 +1,6 @@
-//! One namespace as the front end sees it, whatever its state machine.
+//! `Namespace` is the frontend's type-erased interface to one namespace.
 
-use crate::handle::{Answer, GroupStatus, Handle, Kept, ReadOptions, TokenAnswer, Tokened};
+use crate::handle::{Answer, GroupStatus, Handle, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, StateMachine};
 use concur_peers::{Change, ChangeError};
@@ -9,7 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-type Soon<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A [`Handle`] without the type of its state machine.
 pub(crate) trait Namespace: Send + Sync {
@@ -20,12 +20,12 @@ pub(crate) trait Namespace: Send + Sync {
         default: Freshness,
         body: Bytes,
         timeout: Duration,
-    ) -> Soon<(Freshness, TokenAnswer)>;
-    fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> Soon<TokenAnswer>;
-    fn open_session(&self, session: SessionId, timeout: Duration) -> Soon<Answer>;
-    fn status(&self) -> Soon<Result<GroupStatus, Refused>>;
-    fn change(&self, change: Change, timeout: Duration) -> Soon<Answer>;
-    fn kept(&self, timeout: Duration) -> Soon<Result<Kept, Refused>>;
+    ) -> BoxFuture<(Freshness, TokenResult)>;
+    fn with_token(&self, token: ReadToken, operation: TokenRequest, timeout: Duration) -> BoxFuture<TokenResult>;
+    fn open_session(&self, session: SessionId, timeout: Duration) -> BoxFuture<Answer>;
+    fn status(&self) -> BoxFuture<Result<GroupStatus, Refused>>;
+    fn change(&self, change: Change, timeout: Duration) -> BoxFuture<Answer>;
+    fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>>;
 }
 
 impl<M: StateMachine> Namespace for Handle<M> {
@@ -36,35 +36,35 @@ impl<M: StateMachine> Namespace for Handle<M> {
         default: Freshness,
         body: Bytes,
         timeout: Duration,
-    ) -> Soon<(Freshness, TokenAnswer)> {
+    ) -> BoxFuture<(Freshness, TokenResult)> {
         let handle = self.clone();
         Box::pin(async move { Handle::read(&handle, token, options, default, body, timeout).await })
     }
 
-    fn with_token(&self, token: ReadToken, what: Tokened, timeout: Duration) -> Soon<TokenAnswer> {
+    fn with_token(&self, token: ReadToken, operation: TokenRequest, timeout: Duration) -> BoxFuture<TokenResult> {
         let handle = self.clone();
-        Box::pin(async move { Handle::with_token(&handle, token, what, timeout).await })
+        Box::pin(async move { Handle::with_token(&handle, token, operation, timeout).await })
     }
 
-    fn open_session(&self, session: SessionId, timeout: Duration) -> Soon<Answer> {
+    fn open_session(&self, session: SessionId, timeout: Duration) -> BoxFuture<Answer> {
         let handle = self.clone();
         Box::pin(async move { Handle::open_session(&handle, session, timeout).await })
     }
 
-    fn status(&self) -> Soon<Result<GroupStatus, Refused>> {
+    fn status(&self) -> BoxFuture<Result<GroupStatus, Refused>> {
         let handle = self.clone();
         Box::pin(async move { Handle::status(&handle).await })
     }
 
-    fn change(&self, change: Change, timeout: Duration) -> Soon<Answer> {
+    fn change(&self, change: Change, timeout: Duration) -> BoxFuture<Answer> {
         let handle = self.clone();
-        // Retry without a quorum, which may be back in a moment. If another change is under way, tell the caller.
-        let passes = |why: &ChangeError| matches!(why, ChangeError::NoQuorum { .. });
-        Box::pin(async move { handle.change_patiently(change, timeout, passes).await })
+        // Retry while there is no quorum, which may be temporary. A concurrent change is reported to the caller.
+        let is_transient = |reason: &ChangeError| matches!(reason, ChangeError::NoQuorum { .. });
+        Box::pin(async move { handle.change_with_retry(change, timeout, is_transient).await })
     }
 
-    fn kept(&self, timeout: Duration) -> Soon<Result<Kept, Refused>> {
+    fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>> {
         let handle = self.clone();
-        Box::pin(async move { Handle::kept(&handle, timeout).await })
+        Box::pin(async move { Handle::snapshot_source(&handle, timeout).await })
     }
 }

@@ -1,7 +1,7 @@
-//! A state as the bytes of a snapshot file, read from the engine and sent a part at a time.
+//! Streams a namespace's state from the engine as a snapshot file, in chunks.
 
-use crate::handle::Kept;
-use crate::parts::{self, Failed};
+use crate::chunked_response::{self, ProducerError};
+use crate::handle::SnapshotSource;
 use concur_core::GroupId;
 use concur_proto::concur::v1 as pb;
 use concur_store::engine::EngineError;
@@ -10,36 +10,39 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// The snapshot's origin.
-pub(super) struct From {
+pub(super) struct SnapshotOrigin {
     pub(super) cluster: u64,
     pub(super) node: u64,
     pub(super) group: GroupId,
 }
 
-/// The permit is given back when the last part is on its way.
-pub(super) fn stream(from: From, kept: Kept, permit: OwnedSemaphorePermit) -> ReceiverStream<Result<pb::SnapshotPart, Status>> {
-    let caught_up = kept.caught_up;
-    let part = move |payload| pb::SnapshotPart { payload, caught_up };
-    parts::stream(permit, part, move |out| {
-        let view = kept.view().map_err(unreadable)?;
-        let header = SnapshotHeader { cluster: from.cluster, node: from.node, group: from.group, mark: view.mark.clone() };
-        let mut writer = SnapshotWriter::new(out, &header).map_err(failed)?;
-        for entry in view.entries().map_err(unreadable)? {
-            let (key, value) = entry.map_err(unreadable)?;
-            writer.entry(&key, &value).map_err(failed)?;
+/// Starts the stream. The permit is released when the last chunk has been sent.
+pub(super) fn stream(
+    origin: SnapshotOrigin,
+    source: SnapshotSource,
+    permit: OwnedSemaphorePermit,
+) -> ReceiverStream<Result<pb::SnapshotPart, Status>> {
+    let caught_up = source.caught_up;
+    let to_part = move |payload| pb::SnapshotPart { payload, caught_up };
+    chunked_response::stream(permit, to_part, move |out| {
+        let view = source.view().map_err(engine_failure)?;
+        let header = SnapshotHeader { cluster: origin.cluster, node: origin.node, group: origin.group, mark: view.mark.clone() };
+        let mut writer = SnapshotWriter::new(out, &header).map_err(snapshot_failure)?;
+        for entry in view.entries().map_err(engine_failure)? {
+            let (key, value) = entry.map_err(engine_failure)?;
+            writer.write_entry(&key, &value).map_err(snapshot_failure)?;
         }
-        writer.finish().map(drop).map_err(failed)
+        writer.finish().map(drop).map_err(snapshot_failure)
     })
 }
 
-fn unreadable(error: EngineError) -> Failed {
-    Failed::Because(error.to_string())
+fn engine_failure(error: EngineError) -> ProducerError {
+    ProducerError::Internal(error.to_string())
 }
 
-fn failed(error: SnapshotError) -> Failed {
+fn snapshot_failure(error: SnapshotError) -> ProducerError {
     match error {
         SnapshotError::Io(error) => error.into(),
-        error => Failed::Because(error.to_string()),
+        error => ProducerError::Internal(error.to_string()),
     }
 }

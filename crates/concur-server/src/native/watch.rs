@@ -1,11 +1,11 @@
-//! Watches of the native API: several share one stream, of any namespaces that keep a history.
+//! Watches of the native API. One stream multiplexes watches on any namespaces that keep a history.
 //!
-//! Each watch is a stream of the namespace's [hub](crate::watch), whose events one task turns into replies. A client that reads
-//! slowly holds up those tasks, and with them the hub's queues: the hub then serves it from the history.
+//! Each watch is a stream of its namespace's [hub](crate::watch), with a task that converts events to replies. A slow client blocks those
+//! tasks and fills the hub's queues. The hub then serves it from the history.
 
-use super::Native;
+use super::NativeFrontend;
 use crate::auth::Credentials;
-use crate::watch::{Create, Events, KeyChange, Told};
+use crate::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as Asked;
 use std::collections::BTreeMap;
@@ -14,41 +14,41 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// Watches on one stream.
+/// The maximum number of watches on one stream.
 const WATCHES_MAX: usize = 1024;
-/// Replies that wait for the client, over all watches of a stream.
+/// The maximum number of replies queued for the client, across all watches of a stream.
 const REPLIES_MAX: usize = 64;
 
-type Replies = mpsc::Sender<Result<pb::WatchReply, Status>>;
+type ReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
 
-/// Serves one stream of watches.
+/// Serves one watch stream.
 pub(super) fn serve(
-    native: Native,
-    shown: Credentials,
+    native: NativeFrontend,
+    credentials: Credentials,
     requests: Streaming<pb::WatchRequest>,
 ) -> ReceiverStream<Result<pb::WatchReply, Status>> {
     let (replies, stream) = mpsc::channel(REPLIES_MAX);
-    let watching = Watching { native, shown, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
-    tokio::spawn(watching.run(requests));
+    let session = WatchSession { native, shown: credentials, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
+    tokio::spawn(session.run(requests));
     ReceiverStream::new(stream)
 }
 
-struct Watching {
-    native: Native,
+struct WatchSession {
+    native: NativeFrontend,
     shown: Credentials,
-    replies: Replies,
+    replies: ReplySender,
     /// Aborting these tasks ends the watches.
     tasks: JoinSet<()>,
     watches: BTreeMap<u64, AbortHandle>,
 }
 
-impl Watching {
+impl WatchSession {
     async fn run(mut self, mut requests: Streaming<pb::WatchRequest>) {
         loop {
             tokio::select! {
                 request = requests.message() => match request {
-                    Ok(Some(request)) => self.ask(request).await,
-                    // The client sends no more requests, but its watches go on.
+                    Ok(Some(request)) => self.handle_request(request).await,
+                    // The client has half-closed the stream, but its watches continue.
                     Ok(None) => break,
                     Err(_) => return,
                 },
@@ -62,85 +62,85 @@ impl Watching {
         }
     }
 
-    async fn ask(&mut self, request: pb::WatchRequest) {
+    async fn handle_request(&mut self, request: pb::WatchRequest) {
         match request.request {
             Some(Asked::Create(create)) => {
                 let id = create.id;
-                if let Err(why) = self.create(create).await {
-                    let _ = self.replies.send(Ok(ended(id, why))).await;
+                if let Err(reason) = self.create(create).await {
+                    let _ = self.replies.send(Ok(end_reply(id, reason))).await;
                 }
             }
             Some(Asked::Cancel(cancel)) => {
                 if let Some(watch) = self.watches.remove(&cancel.id) {
                     watch.abort();
-                    let _ = self.replies.send(Ok(ended(cancel.id, End::For("cancelled".into())))).await;
+                    let _ = self.replies.send(Ok(end_reply(cancel.id, EndReason::Final("cancelled".into())))).await;
                 }
             }
             None => {}
         }
     }
 
-    async fn create(&mut self, create: pb::WatchCreate) -> Result<(), End> {
+    async fn create(&mut self, create: pb::WatchCreate) -> Result<(), EndReason> {
         if self.watches.contains_key(&create.id) {
-            return Err(End::For("a watch of this stream has this id already".into()));
+            return Err(EndReason::Final("the stream already has a watch with this id".into()));
         }
         if self.watches.len() >= WATCHES_MAX {
-            return Err(End::For(format!("a stream has at most {WATCHES_MAX} watches")));
+            return Err(EndReason::Final(format!("too many watches: the limit is {WATCHES_MAX} per stream")));
         }
         let (name, _) = self.native.namespace(&create.namespace).map_err(|status| match status.code() {
-            tonic::Code::FailedPrecondition => End::Elsewhere(status.message().to_owned()),
-            _ => End::For(status.message().to_owned()),
+            tonic::Code::FailedPrecondition => EndReason::RetryElsewhere(status.message().to_owned()),
+            _ => EndReason::Final(status.message().to_owned()),
         })?;
         let Some(store) = self.native.shared.stores.get(name) else {
-            return Err(End::For(format!("the namespace `{name}` has no watches")));
+            return Err(EndReason::Final(format!("the namespace `{name}` does not support watches")));
         };
-        let start = i64::try_from(create.revision).map_err(|_| End::For("there is no such revision".into()))?;
-        let asker = self.native.asker(name, &self.shown).await.map_err(|status| End::For(status.message().to_owned()))?;
+        let start = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
+        let caller = self.native.identify(name, &self.shown).await.map_err(|status| EndReason::Final(status.message().to_owned()))?;
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
-        let asked = Create { key, range_end, start, prev_kv: previous, asker, ..Create::default() };
-        let events = Events::open(store, asked, true).await.map_err(|refusal| End::Elsewhere(refusal.to_string()))?;
+        let request = WatchSpec { key, range_end, start, prev_kv: previous, caller, ..WatchSpec::default() };
+        let events = Subscription::open(store, request, true).await.map_err(|refusal| EndReason::RetryElsewhere(refusal.to_string()))?;
         self.watches.insert(id, self.tasks.spawn(forward(id, events, self.replies.clone())));
         Ok(())
     }
 }
 
 /// Why a watch ended.
-enum End {
-    /// For this reason.
-    For(String),
+enum EndReason {
+    /// The watch ended for the given reason, and a retry would not help.
+    Final(String),
     /// It ended on this node; another node may serve it.
-    Elsewhere(String),
+    RetryElsewhere(String),
 }
 
-fn ended(id: u64, why: End) -> pb::WatchReply {
+fn end_reply(id: u64, why: EndReason) -> pb::WatchReply {
     let (reason, elsewhere) = match why {
-        End::For(reason) => (reason, false),
-        End::Elsewhere(reason) => (reason, true),
+        EndReason::Final(reason) => (reason, false),
+        EndReason::RetryElsewhere(reason) => (reason, true),
     };
     pb::WatchReply { id, ended: reason, elsewhere, ..Default::default() }
 }
 
-/// Turns a watch's events into replies until either side ends.
-async fn forward(id: u64, mut events: Events, replies: Replies) {
-    while let Some(told) = events.next().await {
-        let reply = match told {
-            Told::Changes(changes, revision) => {
-                pb::WatchReply { id, revision, events: changes.into_iter().map(event).collect(), ..Default::default() }
+/// Converts a watch's events to replies until either side ends.
+async fn forward(id: u64, mut events: Subscription, replies: ReplySender) {
+    while let Some(next_event) = events.next().await {
+        let reply = match next_event {
+            WatchUpdate::Changes(changes, revision) => {
+                pb::WatchReply { id, revision, events: changes.into_iter().map(event_to_proto).collect(), ..Default::default() }
             }
-            Told::Compacted(compacted) => {
-                pb::WatchReply { compacted, ..ended(id, End::For("the history from there on is compacted".into())) }
+            WatchUpdate::Compacted(compacted) => {
+                pb::WatchReply { compacted, ..end_reply(id, EndReason::Final("the history at the start revision is compacted".into())) }
             }
-            Told::Ended(reason) => ended(id, End::For(reason)),
-            Told::Elsewhere(reason) => ended(id, End::Elsewhere(reason)),
+            WatchUpdate::Ended(reason) => end_reply(id, EndReason::Final(reason)),
+            WatchUpdate::Unavailable(reason) => end_reply(id, EndReason::RetryElsewhere(reason)),
         };
-        let last = !reply.ended.is_empty();
-        if replies.send(Ok(reply)).await.is_err() || last {
+        let is_last = !reply.ended.is_empty();
+        if replies.send(Ok(reply)).await.is_err() || is_last {
             return;
         }
     }
 }
 
-fn event(change: KeyChange) -> pb::WatchEvent {
+fn event_to_proto(change: KeyChange) -> pb::WatchEvent {
     let kind = if change.value.is_some() { pb::watch_event::Kind::Put } else { pb::watch_event::Kind::Delete };
     let KeyChange { key, value, revision, previous } = change;
     pb::WatchEvent { kind: kind as i32, key, value: value.unwrap_or_default(), revision, previous }

@@ -1,155 +1,155 @@
-//! The driver: passes events from clients, peers, timers and the disk to the replicas of one thread, and performs their effects.
+//! The driver passes client, peer, timer and disk events to the replicas of one thread, and performs their effects.
 //!
-//! It is one loop. It waits for an event, lets every ready task add more, and steps each replica once with all of them. Messages leave
-//! first; then every group's records go to the log in one frame and one sync, while the messages travel; then the replicas learn that the
-//! records are durable, which releases votes, acknowledgements and replies. There is no timer for batching: what comes during a sync is the
-//! next batch. State goes to the engine in the background (`behind`).
+//! It is a single event loop. Each iteration waits for an event, lets every ready task add more, and steps each replica once with all of
+//! them. Messages are sent first. While they are in flight, the records of all groups are written to the log in one frame with one sync.
+//! The replicas are then notified that the records are durable, which releases votes, acknowledgements and replies. Batching needs no
+//! timer: events that arrive during a sync form the next batch. State is written to the engine in the background (`write_behind`).
 //!
-//! What a node has once (the log, the links, the data directory) belongs to its `host`. A driver sends it reports and gets notices
-//! (`exchange`). The driver of the node's first thread owns the host and calls it. Those of further `threads` run the same loop, and reach
-//! the host through a `proxy`.
+//! Node-wide resources (the log, the links, the data directory) belong to the `host`. A driver sends it reports and receives notices
+//! (`host_messages`). The driver of the node's first thread owns the host and calls it directly. The drivers of additional `threads` run
+//! the same loop and reach the host through a `proxy`.
 //!
-//! A driver decides nothing for the whole node, and never hands a group to another.
+//! A driver makes no node-wide decisions, and groups never move between drivers.
 
-mod behind;
 mod clock;
-mod deliver;
-mod exchange;
-mod expiry;
+mod effects;
 mod group;
 mod host;
-mod kv;
-mod numbers;
-mod perform;
+mod host_link;
+mod host_messages;
+mod lease_expiry;
+mod member_ids;
+mod notice_delivery;
 mod proxy;
-mod reach;
 mod state;
+mod store_tasks;
 mod threads;
 mod views;
+mod write_behind;
 
-pub(crate) use behind::{Behind, SharedBehind, whole};
 pub(crate) use clock::Clock;
 pub(crate) use group::Group;
-pub(crate) use host::{Host, Parts};
-pub(crate) use kv::{StoreTasks, StoreTasksOptions};
-pub(crate) use reach::Reach;
+pub(crate) use host::{Host, HostResources};
+pub(crate) use host_link::HostLink;
 pub(crate) use state::Driver;
-pub(crate) use threads::{Spread, spread};
+pub(crate) use store_tasks::{StoreTasks, StoreTasksOptions};
+pub(crate) use threads::{GroupPlacement, start_on_threads};
+pub(crate) use write_behind::{SharedWriteBehind, WriteBehindQueue, full_state_batch};
 
-use super::engine::unless_state_lost;
+use super::engine::catch_state_lost;
 use super::error::NodeError;
 use concur_core::StateMachine;
 use concur_replica::Event;
-use exchange::Report;
+use host_messages::Report;
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
-use views::Read;
+use views::ViewEvent;
 
-/// How often the background tasks tick and the engine gets the gathered changes.
-const TICK: Duration = Duration::from_millis(100);
-/// The most rounds of steps in one turn; then the driver polls clients and peers again.
+/// The interval at which background tasks tick and buffered changes are flushed to the engine.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum number of step rounds in one iteration, after which the driver polls clients and peers again.
 const STEPS_MAX: usize = 64;
 
 impl<M: StateMachine> Driver<M> {
-    /// Runs until the host ends it, or something fails for good.
+    /// Runs until the host stops the driver or a fatal error occurs.
     pub(crate) async fn run(mut self) -> Result<(), NodeError> {
-        let mut turns = pin!(self.take_turns());
-        poll_fn(|cx| unless_state_lost(|| turns.as_mut().poll(cx))?).await
+        let mut event_loop = pin!(self.run_loop());
+        poll_fn(|cx| catch_state_lost(|| event_loop.as_mut().poll(cx))?).await
     }
 
-    async fn take_turns(&mut self) -> Result<(), NodeError> {
-        self.perform().await?;
-        while !self.ended {
-            self.wait().await?;
-            self.turn().await?;
+    async fn run_loop(&mut self) -> Result<(), NodeError> {
+        self.perform_effects().await?;
+        while !self.is_stopped {
+            self.wait_for_events().await?;
+            self.run_iteration().await?;
         }
-        self.store_owed(None);
+        self.store_pending_changes(None);
         self.host.close()
     }
 
     /// Waits for an event, then collects all others that are ready.
-    async fn wait(&mut self) -> Result<(), NodeError> {
+    async fn wait_for_events(&mut self) -> Result<(), NodeError> {
         let wake = self.wake_at();
-        if wake < self.timer.deadline().into_std() || self.timer.is_elapsed() || wake > self.timer.deadline().into_std() + TICK {
+        if wake < self.timer.deadline().into_std() || self.timer.is_elapsed() || wake > self.timer.deadline().into_std() + TICK_INTERVAL {
             self.timer.as_mut().reset(wake.into());
         }
-        let mut has_rested = false;
+        let mut has_yielded = false;
         poll_fn(|cx| {
-            if self.take(cx)? || self.timer_wakes.poll(cx, |cx| self.timer.as_mut().poll(cx)).is_ready() {
+            if self.poll_events(cx)? || self.timer_gate.poll(cx, |cx| self.timer.as_mut().poll(cx)).is_ready() {
                 return Poll::Ready(Ok::<_, NodeError>(()));
             }
-            has_rested = true;
+            has_yielded = true;
             Poll::Pending
         })
         .await?;
-        // The other tasks have had their turn, and another look at the sockets would only delay a lone request.
-        if has_rested && self.groups.iter().map(|group| group.local.waiting()).sum::<usize>() <= 1 {
+        // The other tasks have already run, and polling the sockets again would only delay a single pending request.
+        if has_yielded && self.groups.iter().map(|group| group.local.waiter_count()).sum::<usize>() <= 1 {
             return Ok(());
         }
         tokio::task::yield_now().await;
-        poll_fn(|cx| Poll::Ready(self.take(cx).map(drop))).await
+        poll_fn(|cx| Poll::Ready(self.poll_events(cx).map(drop))).await
     }
 
     fn wake_at(&self) -> Instant {
-        self.groups.iter().fold(self.tick_at, |wake, group| match group.tasks.as_ref().is_some_and(|tasks| tasks.is_unfinished()) {
+        self.groups.iter().fold(self.tick_at, |wake, group| match group.tasks.as_ref().is_some_and(|tasks| tasks.has_pending_work()) {
             true => wake.min(Instant::now()),
-            false => self.clock.at_most(group.wake_at(), wake),
+            false => self.clock.instant_capped(group.wake_at(), wake),
         })
     }
 
-    /// Takes what came from the host, from clients and from views; returns whether there was anything.
-    fn take(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
+    /// Polls the host, clients and views. Returns whether there were any events.
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
         let now = Instant::now();
-        let mut any = self.host.poll(cx)?;
+        let mut has_events = self.host.poll(cx)?;
         for group in &mut self.groups {
             group.local.now = now;
-            any |= group.poll(cx, &self.nodes);
+            has_events |= group.poll(cx, &self.nodes);
         }
-        while let Poll::Ready(Read { group, view, part }) = self.views.poll(cx)? {
-            any = true;
+        while let Poll::Ready(ViewEvent { group, view, part }) = self.views.poll(cx)? {
+            has_events = true;
             self.local(group).offer(Event::View(view, part));
         }
-        Ok(any)
+        Ok(has_events)
     }
 
-    /// Steps the replicas with all received events, until nothing is left to do.
-    async fn turn(&mut self) -> Result<(), NodeError> {
+    /// Steps the replicas with all received events until no work is left.
+    async fn run_iteration(&mut self) -> Result<(), NodeError> {
         for _ in 0..STEPS_MAX {
-            self.deliver();
-            if !self.step() && !self.host.owes_flush() {
+            self.deliver_notices();
+            if !self.step_replicas() && !self.host.needs_flush() {
                 break;
             }
-            self.perform().await?;
+            self.perform_effects().await?;
             // Peers and clients are polled between the steps of a long command.
             if self.groups.iter().any(|group| group.local.replica.is_applying()) {
                 break;
             }
         }
-        self.pass_on_wanted();
+        self.forward_engine_requests();
         let now = Instant::now();
-        let ticks = now >= self.tick_at;
-        if ticks {
+        let is_tick_due = now >= self.tick_at;
+        if is_tick_due {
             self.tick(now);
         }
         for group in &mut self.groups {
-            group.after(&self.nodes);
+            group.after_steps(&self.nodes);
             if let Some(condition) = group.take_condition() {
                 self.host.report(Report::Condition(group.local.id, condition));
             }
         }
-        self.host.end_turn(now, ticks).await?;
-        self.deliver();
-        if self.closing {
+        self.host.end_iteration(now, is_tick_due).await?;
+        self.deliver_notices();
+        if self.is_closing {
             self.groups.iter_mut().filter_map(|group| group.tasks.as_mut()).for_each(|tasks| tasks.close());
         }
         Ok(())
     }
 
-    /// Steps the replicas that are due; returns whether any was.
-    fn step(&mut self) -> bool {
+    /// Steps the replicas that are due. Returns whether any was stepped.
+    fn step_replicas(&mut self) -> bool {
         let (now, mut stepped) = (self.clock.now(), false);
         for group in &mut self.groups {
             if group.is_due(now) {
@@ -162,30 +162,30 @@ impl<M: StateMachine> Driver<M> {
         stepped
     }
 
-    /// Passes the groups' requests to the engine on, after the changes that they must find there.
-    fn pass_on_wanted(&mut self) {
-        let is_ready = |group: &Group<M>| !group.local.wanted.is_empty() && !group.local.replica.is_applying();
+    /// Forwards the groups' engine requests, after the changes that those requests must see.
+    fn forward_engine_requests(&mut self) {
+        let is_ready = |group: &Group<M>| !group.local.engine_requests.is_empty() && !group.local.replica.is_applying();
         if !self.groups.iter().any(is_ready) {
             return;
         }
-        self.store_owed(None);
+        self.store_pending_changes(None);
         for Group { local, .. } in self.groups.iter_mut().filter(|group| is_ready(group)) {
-            local.wanted.drain(..).for_each(|wanted| self.host.report(Report::Wanted(local.id, wanted)));
+            local.engine_requests.drain(..).for_each(|request| self.host.report(Report::EngineRequest(local.id, request)));
         }
     }
 
     fn tick(&mut self, now: Instant) {
-        self.tick_at = now + TICK;
+        self.tick_at = now + TICK_INTERVAL;
         let wall_ms = self.clock.wall_ms();
         for group in &mut self.groups {
             if let Some(tasks) = &mut group.tasks {
                 tasks.tick(&mut group.local, wall_ms);
             }
         }
-        self.store_owed(Some(now));
-        self.with_engine(|behind, _| behind.flush());
-        let has_enough = self.behind.lock().has_enough() || self.engine_waits;
-        self.groups.iter_mut().for_each(|group| group.local.replica.hold_fetch(has_enough));
-        self.views.keep(|id, view| self.groups.iter().any(|group| group.local.id == id && group.local.replica.needs_view(view)));
+        self.store_pending_changes(Some(now));
+        self.with_engine(|write_behind, _| write_behind.flush());
+        let is_backlogged = self.write_behind.lock().is_backlogged() || self.is_engine_stalled;
+        self.groups.iter_mut().for_each(|group| group.local.replica.set_fetch_paused(is_backlogged));
+        self.views.retain(|id, view| self.groups.iter().any(|group| group.local.id == id && group.local.replica.needs_view(view)));
     }
 }

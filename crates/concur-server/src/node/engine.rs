@@ -1,4 +1,4 @@
-//! The engine of a node: how it is opened, and what happens when a state machine cannot read it.
+//! Opening a node's engine, and handling a state machine's failure to read from it.
 
 use super::error::{NodeError, io};
 use concur_core::StateLost;
@@ -6,30 +6,31 @@ use concur_store::dir::DataDir;
 use concur_store::engine::{EngineError, RedbEngine};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// The size of the engine's own cache of pages. The operating system has another.
+/// The size of the engine's page cache, which is in addition to the operating system's.
 const CACHE_BYTES: usize = 8 << 20;
-/// A file up to this size is verified whole before the node starts, in a fraction of a second; a larger one while it runs.
+/// A file up to this size is fully verified before the node starts, which takes a fraction of a second. A larger one is verified in the
+/// background.
 const VERIFIED_BYTES_MAX: u64 = 256 << 20;
 
-/// Opens it. `logged`: whether the log holds anything of any group.
-pub(super) fn open_engine(dir: &DataDir, logged: bool) -> Result<RedbEngine, NodeError> {
+/// Opens the engine. `has_log_records` is true if the log has records of any group.
+pub(super) fn open_engine(dir: &DataDir, has_log_records: bool) -> Result<RedbEngine, NodeError> {
     let path = dir.state_file();
-    // A first start that was killed may have left a file without its beginning. The description of the system is written when the
-    // engine is open, and a vote is logged before it counts: where neither is there, nothing was ever stored.
-    if !logged && !dir.root().join("system").exists() {
+    // A first start that was killed may have left a file without a header. The system description is written after the engine opens, and a
+    // vote is logged before it counts, so if neither exists, nothing was ever stored.
+    if !has_log_records && !dir.root().join("system").exists() {
         let discarded = RedbEngine::discard_unfinished(&path).map_err(io(format!("cannot read {}", path.display())))?;
         if discarded {
-            tracing::warn!("the first start was interrupted while it made {}: it is made again", path.display());
+            tracing::warn!("the first start was interrupted while creating {}: recreating it", path.display());
         }
     }
-    Ok(RedbEngine::open_early(&path, CACHE_BYTES, VERIFIED_BYTES_MAX)?)
+    Ok(RedbEngine::open_lazily(&path, CACHE_BYTES, VERIFIED_BYTES_MAX)?)
 }
 
-/// Runs code that calls state machines. If one of them cannot read its state, that is an error which ends the node.
-pub(super) fn unless_state_lost<T>(run: impl FnOnce() -> T) -> Result<T, NodeError> {
+/// Runs code that calls state machines. If one cannot read its state, returns an error that stops the node.
+pub(super) fn catch_state_lost<T>(run: impl FnOnce() -> T) -> Result<T, NodeError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
-        let StateLost(why) = *payload.downcast().unwrap_or_else(|other| resume_unwind(other));
-        let message = format!("{why}. Check the disk, then restart this node: a start verifies the whole state");
-        EngineError { operation: "read what it holds", full: false, message }.into()
+        let StateLost(reason) = *payload.downcast().unwrap_or_else(|other| resume_unwind(other));
+        let message = format!("{reason}. Check the disk, then restart this node: the entire state is verified at startup");
+        EngineError { operation: "read its file", full: false, message }.into()
     })
 }

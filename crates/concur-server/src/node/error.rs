@@ -1,4 +1,4 @@
-//! Why a node cannot start, or stopped.
+//! The errors that prevent a node from starting, or stop it.
 
 #[cfg(feature = "serve")]
 use crate::auth::AuthOptionsError;
@@ -9,7 +9,7 @@ use concur_store::log::LogError;
 use concur_tls::TlsError;
 use std::path::PathBuf;
 
-/// Why a node cannot start, or stopped. Each says what to do.
+/// An error that prevents a node from starting, or stops it. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The data directory cannot be used.
@@ -19,33 +19,33 @@ pub enum NodeError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// The engine cannot be opened.
-    #[error("{0}. The state in the data directory cannot be read; if its disk is sound, report this")]
+    #[error("{0}. The state in the data directory cannot be read; if the disk is healthy, report this as a bug")]
     Engine(#[from] EngineError),
-    /// What was recovered contradicts itself.
+    /// The recovered data is inconsistent.
     #[error(
-        "group `{group}`: {error}. This node must not vote with what it has: move the data directory away and let the node join again with \
-         an empty one"
+        "group `{group}`: {error}. This node must not vote with this data: move the data directory away and let the node rejoin with \
+        an empty one"
     )]
     Corrupt {
         /// The namespace.
         group: String,
-        /// What is wrong.
+        /// The inconsistency.
         error: Corrupt,
     },
-    /// The data directory belongs to another description of the system.
+    /// The data directory was written with a different system description.
     #[error(
-        "error[C061]: the data in {} was written by another system: {difference}. Votes cast under one description mean nothing under \
-         another. Correct the configuration, or start with an empty data directory",
+        "error[C061]: the data in {} was written by another system: {difference}. Votes cast under one description are invalid under \
+        another. Correct the configuration, or start with an empty data directory",
         path.display()
     )]
     OtherSystem {
         /// The data directory.
         path: PathBuf,
-        /// What differs.
+        /// The difference between the two descriptions.
         difference: String,
     },
-    /// An address cannot be listened on.
-    #[error("cannot listen on {address}: {source}. Choose another address, or stop what uses this one")]
+    /// The node cannot listen on an address.
+    #[error("cannot listen on {address}: {source}. Choose another address, or stop the process that uses this one")]
     Listen {
         /// The address.
         address: String,
@@ -55,20 +55,20 @@ pub enum NodeError {
     /// TLS cannot be set up.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The options of passwords and tokens cannot be used.
+    /// The password or token options are invalid.
     #[cfg(feature = "serve")]
     #[error("error[C070]: {0}")]
     Auth(#[from] AuthOptionsError),
-    /// The cluster refuses to let this node join.
+    /// The cluster rejected this node's request to join.
     #[error("error[C063]: this node cannot join: {why}")]
     Join {
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// The operating system refused something else.
+    /// Another operating system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
         /// The I/O error.
         source: std::io::Error,

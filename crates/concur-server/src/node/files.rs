@@ -1,31 +1,31 @@
-//! Small files of the data directory that the node keeps: which system it belongs to.
+//! The node's metadata files in the data directory, which record the system that it belongs to.
 
 use super::error::{NodeError, io};
 use super::options::NodeOptions;
 use concur_core::Ordering;
-use concur_store::dir::{DataDir, write_whole};
+use concur_store::dir::{DataDir, write_atomic};
 use std::fmt::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// Refuses a directory whose state is gone: what was applied is not in the log any more.
+/// Rejects a directory whose state file is missing, if the log no longer has all applied entries.
 pub(crate) fn check_state(dir: &DataDir, log_shortened: bool) -> Result<(), NodeError> {
-    if !dir.lost_state(log_shortened) {
+    if !dir.is_state_lost(log_shortened) {
         return Ok(());
     }
-    let why = "it is gone or empty, and the log does not hold all that was in it. Bring the file back as it was when the node stopped, or \
-               move the data directory away and let the node join again with an empty one: it is rebuilt from its peers. A node that has none is \
-               restored from a snapshot";
-    Err(refused(&dir.state_file(), why))
+    let reason = "the file is gone or empty, and the log no longer has all of its contents. Restore the file as it was when the node stopped, or \
+              move the data directory away and let the node rejoin with an empty one, so that it is rebuilt from its peers. If the node has no \
+              peers, restore it from a snapshot";
+    Err(invalid_data_error(&dir.state_file(), reason))
 }
 
 /// The subdirectory in which a restore builds a data directory.
-pub(crate) const RESTORING: &str = ".restoring";
+pub(crate) const RESTORE_STAGING_DIR: &str = ".restoring";
 
-/// Refuses a directory whose restore has not finished: the node would start with an empty store.
+/// Rejects a directory with an unfinished restore, because the node would start with an empty store.
 pub(super) fn check_restored(data_dir: &Path) -> Result<(), NodeError> {
-    if data_dir.join(RESTORING).exists() && !data_dir.join("identity").exists() {
-        return Err(refused(
+    if data_dir.join(RESTORE_STAGING_DIR).exists() && !data_dir.join("identity").exists() {
+        return Err(invalid_data_error(
             data_dir,
             "a restore into it was interrupted or is still running. Run the restore again, or empty the directory",
         ));
@@ -33,53 +33,54 @@ pub(super) fn check_restored(data_dir: &Path) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Refuses a directory that lost the record of its join: the node would vote as a founding member.
+/// Rejects a directory that has lost its join record, because the node would vote as a founding member.
 pub(super) fn check_joined(dir: &mut DataDir, joined: bool) -> Result<(), NodeError> {
     if joined {
-        return Ok(dir.note("joined", "kept")?);
+        return Ok(dir.set_marker("joined", "kept")?);
     }
-    if dir.noted("joined").is_none() {
+    if dir.marker("joined").is_none() {
         return Ok(());
     }
-    let why = "it is gone, and without it this node takes itself for a founder of the cluster. Bring the file back, or move the data directory \
-               away and let the node join again with an empty one";
-    Err(refused(&dir.root().join("joined"), why))
+    let reason = "the file is missing, and without it this node would act as a founding member. Restore the file, or move the data directory \
+              away and let the node rejoin with an empty one";
+    Err(invalid_data_error(&dir.root().join("joined"), reason))
 }
 
-fn refused(path: &Path, why: &str) -> NodeError {
-    io(path.display().to_string())(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
+fn invalid_data_error(path: &Path, reason: &str) -> NodeError {
+    io(path.display().to_string())(std::io::Error::new(std::io::ErrorKind::InvalidData, reason))
 }
 
-/// Compares the system with the one that wrote the directory, or records it. If configurations have changed since (`moved`), a difference
-/// is reported but is no error.
-pub(super) fn check_system(dir: &mut DataDir, options: &NodeOptions, moved: bool) -> Result<(), NodeError> {
+/// Compares the configured system with the one recorded in the directory, or records it at the first start. After a reconfiguration
+/// (`is_reconfigured`), a difference is logged but is not an error.
+pub(super) fn check_system(dir: &mut DataDir, options: &NodeOptions, is_reconfigured: bool) -> Result<(), NodeError> {
     let path = dir.root().join("system");
-    let wanted = describe(options);
-    let found = match std::fs::read(&path) {
-        Ok(found) => found,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return write_system(dir, &wanted),
+    let configured = describe_system(options);
+    let stored = match std::fs::read(&path) {
+        Ok(stored) => stored,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return write_system(dir, &configured),
         Err(error) => return Err(io(format!("cannot read {}", path.display()))(error)),
     };
-    let noted = dir.noted("system").is_none_or(|noted| noted == checksum(&found));
-    let Some(found) = String::from_utf8(found).ok().filter(|found| noted && is_description(found)) else {
-        let why = "it is damaged, so it cannot be compared with the configuration. If this node is started with the members, strategy and order \
-                   that it always had, remove the file: it is written anew";
-        return Err(refused(&path, why));
+    let recorded = dir.marker("system").is_none_or(|recorded| recorded == checksum(&stored));
+    let Some(stored) = String::from_utf8(stored).ok().filter(|stored| recorded && is_description(stored)) else {
+        let reason = "it is damaged, so it cannot be compared with the configuration. If this node's members, strategy and order have never \
+                  changed, remove the file: it will be recreated";
+        return Err(invalid_data_error(&path, reason));
     };
-    let differs = |line: &&str| !wanted.lines().any(|other| other == *line);
-    let gone = found.lines().find(differs);
-    let added = wanted.lines().find(|line| !found.lines().any(|other| other == *line) && !line.starts_with("namespace"));
-    let difference = match (gone, added) {
-        (None, None) if found.lines().count() == wanted.lines().count() => return Ok(()),
-        // A namespace that is new begins with an empty history.
-        (None, None) => return write_system(dir, &wanted),
-        (Some(gone), _) => format!("it says “{gone}”, and the configuration does not"),
-        (None, Some(added)) => format!("the configuration says “{added}”, and it does not"),
+    let differs = |line: &&str| !configured.lines().any(|other| other == *line);
+    let removed = stored.lines().find(differs);
+    let added = configured.lines().find(|line| !stored.lines().any(|other| other == *line) && !line.starts_with("namespace"));
+    let difference = match (removed, added) {
+        (None, None) if stored.lines().count() == configured.lines().count() => return Ok(()),
+        // A new namespace starts with an empty history.
+        (None, None) => return write_system(dir, &configured),
+        (Some(removed), _) => format!("the directory records “{removed}”, but the configuration does not"),
+        (None, Some(added)) => format!("the configuration has “{added}”, but the directory does not"),
     };
-    // What etcd's flags say of a first start.
-    let first = |line: &str| line.starts_with("token ") || line.starts_with("members ");
-    let all = |lines: &str, others: &str| lines.lines().all(|line| first(line) || others.lines().any(|other| other == line));
-    if moved || options.described_once && all(&found, &wanted) && all(&wanted, &found) {
+    // etcd's flags set the token and the members only for the first start.
+    let is_bootstrap_line = |line: &str| line.starts_with("token ") || line.starts_with("members ");
+    let is_subset =
+        |lines: &str, others: &str| lines.lines().all(|line| is_bootstrap_line(line) || others.lines().any(|other| other == line));
+    if is_reconfigured || options.described_once && is_subset(&stored, &configured) && is_subset(&configured, &stored) {
         tracing::warn!("the configuration differs from the data directory, which takes precedence: {difference}");
         return Ok(());
     }
@@ -95,27 +96,27 @@ pub(crate) fn stored_namespaces(data_dir: &Path) -> Vec<(String, bool)> {
 
 fn write_system(dir: &mut DataDir, text: &str) -> Result<(), NodeError> {
     let path = dir.root().join("system");
-    write_whole(&path, text.as_bytes()).map_err(io(format!("cannot write {}", path.display())))?;
-    Ok(dir.note("system", &checksum(text.as_bytes()))?)
+    write_atomic(&path, text.as_bytes()).map_err(io(format!("cannot write {}", path.display())))?;
+    Ok(dir.set_marker("system", &checksum(text.as_bytes()))?)
 }
 
 fn checksum(text: &[u8]) -> String {
-    // FNV-1a: enough to tell a damaged file from another description.
+    // FNV-1a is sufficient to distinguish a corrupt file from a different description.
     let hash = text.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
     format!("{hash:016x}")
 }
 
-/// Whether a text is made as [`describe`] makes it, whatever it says.
+/// Whether `text` has the format that [`describe_system`] produces.
 fn is_description(text: &str) -> bool {
     let mut lines = text.lines();
-    let begins = |line: Option<&str>, word: &str| line.is_some_and(|line| line.starts_with(word));
+    let has_prefix = |line: Option<&str>, word: &str| line.is_some_and(|line| line.starts_with(word));
     text.ends_with('\n')
-        && begins(lines.next(), "token ")
-        && begins(lines.next(), "members ")
+        && has_prefix(lines.next(), "token ")
+        && has_prefix(lines.next(), "members ")
         && lines.all(|line| line.starts_with("namespace "))
 }
 
-fn describe(options: &NodeOptions) -> String {
+fn describe_system(options: &NodeOptions) -> String {
     let mut text = String::new();
     let names = |set: concur_core::ReplicaSet| {
         let names = set.iter().filter_map(|id| options.members.get(usize::from(id.0)));
@@ -136,27 +137,27 @@ fn describe(options: &NodeOptions) -> String {
     text
 }
 
-/// When the group was last known to be alive: the noted time, or else the log's modification time.
+/// When the group was last known to be live: the recorded time, or else the log's modification time.
 pub(crate) fn last_alive_ms(data_dir: &Path) -> Option<u64> {
-    if let Some(noted) = std::fs::read_to_string(data_dir.join(ALIVE)).ok().and_then(|text| text.trim().parse().ok()) {
-        return Some(noted);
+    if let Some(recorded) = std::fs::read_to_string(data_dir.join(LAST_ALIVE_FILE)).ok().and_then(|text| text.trim().parse().ok()) {
+        return Some(recorded);
     }
     let modified = |entry: std::io::Result<std::fs::DirEntry>| entry.ok()?.metadata().ok()?.modified().ok();
     let newest = std::fs::read_dir(data_dir.join("log")).ok()?.filter_map(modified).max()?;
     u64::try_from(newest.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
-/// The note of when the group was last known to be alive. It stays until the group is alive again, since failed starts and offline tools
-/// write to the log too.
-const ALIVE: &str = "alive";
+/// The file that records when the group was last known to be live. It is kept until the group is live again, because failed starts and
+/// offline tools also modify the log.
+const LAST_ALIVE_FILE: &str = "alive";
 
-/// Writes that note.
-pub(crate) fn note_last_alive(dir: &DataDir, wall_ms: u64) -> Result<(), NodeError> {
-    let path = dir.root().join(ALIVE);
-    write_whole(&path, format!("{wall_ms}\n").as_bytes()).map_err(io(format!("cannot write {}", path.display())))
+/// Records when the group was last known to be live.
+pub(crate) fn record_last_alive(dir: &DataDir, wall_ms: u64) -> Result<(), NodeError> {
+    let path = dir.root().join(LAST_ALIVE_FILE);
+    write_atomic(&path, format!("{wall_ms}\n").as_bytes()).map_err(io(format!("cannot write {}", path.display())))
 }
 
-/// Removes the note: the group is alive, so the log's modification time counts again.
-pub(crate) fn forget_last_alive(dir: &DataDir) {
-    let _ = std::fs::remove_file(dir.root().join(ALIVE));
+/// Removes the record: the group is live, so the log's modification time is accurate again.
+pub(crate) fn clear_last_alive(dir: &DataDir) {
+    let _ = std::fs::remove_file(dir.root().join(LAST_ALIVE_FILE));
 }

@@ -1,31 +1,31 @@
-//! Joining: a node without data asks the given members for the cluster's id and membership.
+//! Joining a cluster: a node without data requests the cluster's id and membership from the listed members.
 //!
-//! The node stores the answer in its data directory before it acts on it, and notes that this incarnation began by joining. Such a disk
-//! never votes unless a configuration names it. After a restart the node only asks for the namespaces that it was added to since
-//! (`later.rs`).
+//! The node stores the response in its data directory before acting on it, and records that this incarnation began by joining. Such a disk
+//! never votes unless a configuration names it. After a restart the node requests only the namespaces that it has been added to since
+//! (`added_namespaces.rs`).
 
 pub(crate) mod added_namespaces;
 #[cfg(feature = "serve")]
-mod ask;
+mod membership_query;
 
 use super::error::{NodeError, io};
-#[cfg(feature = "serve")]
-pub(crate) use ask::{Asking, ask_one};
 use bytes::Bytes;
 use concur_core::{GroupId, Wire, wire_struct};
 use concur_peers::Configuration;
-use concur_store::dir::{read_checked, write_checked};
+use concur_store::dir::{read_checksummed, write_checksummed};
+#[cfg(feature = "serve")]
+pub(crate) use membership_query::{MembershipQuery, query_configurations};
 use std::path::Path;
 
-/// What a node that joins is told.
+/// The cluster's response to a joining node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Joined {
+pub(crate) struct JoinRecord {
     pub(crate) cluster: u64,
-    /// The name with which it asked.
-    pub(crate) asked: String,
-    /// Its name in the cluster, which differs if it was added by its address alone.
+    /// The name in the node's request.
+    pub(crate) requested_name: String,
+    /// The node's name in the cluster, which differs if it was added by address only.
     pub(crate) name: String,
-    /// The groups in which it is a member.
+    /// The groups that the node is a member of.
     pub(crate) groups: Vec<JoinedGroup>,
 }
 
@@ -37,27 +37,27 @@ pub(crate) struct JoinedGroup {
     pub(crate) configuration: Configuration,
 }
 
-wire_struct!(Joined { cluster, asked, name, groups });
+wire_struct!(JoinRecord { cluster, requested_name, name, groups });
 wire_struct!(JoinedGroup { id, namespace, per_key, configuration });
 
-impl Joined {
-    /// Reads the stored answer from a data directory.
+impl JoinRecord {
+    /// Reads the join record from a data directory.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, NodeError> {
         let path = data_dir.join("joined");
-        let cannot = io(format!(
-            "{} cannot be read, and says which cluster this node joined. Move the data directory away and let the node join again with an empty \
-             one",
+        let to_error = io(format!(
+            "cannot read {}, which records the cluster that this node joined. Move the data directory away and let the node rejoin with an \
+            empty one",
             path.display()
         ));
-        let read = read_checked(&path).and_then(|kept| {
+        let read = read_checksummed(&path).and_then(|stored| {
             let read = |bytes| Self::from_bytes(&Bytes::from(bytes)).map_err(|_| std::io::ErrorKind::InvalidData.into());
-            kept.map(read).transpose()
+            stored.map(read).transpose()
         });
-        read.map_err(cannot)
+        read.map_err(to_error)
     }
 
-    /// Stores the answer.
+    /// Writes the join record to a data directory.
     pub(crate) fn write(&self, data_dir: &Path) -> std::io::Result<()> {
-        write_checked(&data_dir.join("joined"), &self.to_bytes())
+        write_checksummed(&data_dir.join("joined"), &self.to_bytes())
     }
 }

@@ -1,85 +1,86 @@
-//! A store takes in a snapshot on a thread of its own, while the node's thread receives the next parts and the engine's stores them.
+//! Background snapshot loading: a store loads a snapshot on its own thread, while the node's thread receives further parts and the engine's
+//! thread stores them.
 //!
-//! If that thread falls behind, the node waits for it, as long as it would have worked itself. A malformed part is reported some parts later,
-//! or at the end.
+//! If the loader falls behind, the node blocks for no longer than it would have taken to load the part itself. A malformed part is reported
+//! a few parts later, or at the end.
 
 use bytes::Bytes;
-use concur_core::{Corrupt, EncodedEntries, Loader, StoredImage};
+use concur_core::{Corrupt, EncodedEntries, Loader, StoredState};
 use concur_kv::Kv;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
-/// How many parts may wait for the thread.
+/// The maximum number of parts queued for the thread.
 const PARTS_MAX: usize = 8;
 
-type Loaded = Result<Box<dyn Loader<Kv> + Send>, Corrupt>;
+type LoadResult = Result<Box<dyn Loader<Kv> + Send>, Corrupt>;
 
-enum Call {
+enum LoaderCall {
     Add(EncodedEntries),
-    StoredIn(Arc<dyn StoredImage>),
+    StoredIn(Arc<dyn StoredState>),
 }
 
-/// The thread and its queue, until it has ended.
-struct OnThread(Option<(SyncSender<Call>, JoinHandle<Loaded>)>);
+/// The thread and its queue; `None` once it has been joined.
+struct BackgroundLoader(Option<(SyncSender<LoaderCall>, JoinHandle<LoadResult>)>);
 
-/// The store's loader on a new thread, or on the caller's if there is none to be had.
-pub(super) fn on_thread(kv: &Kv) -> Box<dyn Loader<Kv>> {
+/// Runs the store's loader on a new thread, or on the caller's if no thread can be spawned.
+pub(super) fn background_loader(kv: &Kv) -> Box<dyn Loader<Kv>> {
     let ((sender, calls), loader) = (sync_channel(PARTS_MAX), kv.sendable_loader());
     match thread::Builder::new().name("loader".into()).spawn(move || load(loader, calls)) {
-        Ok(thread) => Box::new(OnThread(Some((sender, thread)))),
+        Ok(thread) => Box::new(BackgroundLoader(Some((sender, thread)))),
         Err(_) => kv.sendable_loader(),
     }
 }
 
-fn load(mut loader: Box<dyn Loader<Kv> + Send>, calls: Receiver<Call>) -> Loaded {
+fn load(mut loader: Box<dyn Loader<Kv> + Send>, calls: Receiver<LoaderCall>) -> LoadResult {
     for call in calls {
         match call {
-            Call::Add(entries) => loader.add_encoded(entries)?,
-            Call::StoredIn(image) => loader.stored_in(image),
+            LoaderCall::Add(entries) => loader.add_encoded(entries)?,
+            LoaderCall::StoredIn(image) => loader.stored_in(image),
         }
     }
     Ok(loader)
 }
 
-impl OnThread {
+impl BackgroundLoader {
     /// Returns false if the thread has failed.
-    fn send(&self, call: Call) -> bool {
+    fn send(&self, call: LoaderCall) -> bool {
         self.0.as_ref().is_some_and(|(calls, _)| calls.send(call).is_ok())
     }
 
-    fn join(&mut self) -> Option<thread::Result<Loaded>> {
+    fn join(&mut self) -> Option<thread::Result<LoadResult>> {
         let (calls, thread) = self.0.take()?;
         drop(calls);
         Some(thread.join())
     }
 
-    fn end(&mut self) -> Loaded {
-        self.join().ok_or_else(|| Corrupt::new("image: an earlier part was malformed"))?.unwrap_or_else(|panic| resume_unwind(panic))
+    fn join_loader(&mut self) -> LoadResult {
+        self.join().ok_or_else(|| Corrupt::new("snapshot: an earlier part was malformed"))?.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
-impl Loader<Kv> for OnThread {
+impl Loader<Kv> for BackgroundLoader {
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
         self.add_encoded(entries.into_iter().collect())
     }
 
     fn add_encoded(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
-        if self.send(Call::Add(entries)) { Ok(()) } else { self.end().map(drop) }
+        if self.send(LoaderCall::Add(entries)) { Ok(()) } else { self.join_loader().map(drop) }
     }
 
-    fn stored_in(&mut self, image: Arc<dyn StoredImage>) {
-        self.send(Call::StoredIn(image));
+    fn stored_in(&mut self, entries: Arc<dyn StoredState>) {
+        self.send(LoaderCall::StoredIn(entries));
     }
 
     fn finish(mut self: Box<Self>, machine: &mut Kv) -> Result<(), Corrupt> {
-        self.end()?.finish(machine)
+        self.join_loader()?.finish(machine)
     }
 }
 
-impl Drop for OnThread {
-    /// The thread reads the engine's file, which another process may own once the node has ended.
+impl Drop for BackgroundLoader {
+    /// Joins the thread: it reads the engine's file, which another process may own once the node has stopped.
     fn drop(&mut self) {
         self.join();
     }
@@ -98,26 +99,26 @@ mod tests {
         kv
     }
 
-    fn receive(kv: &mut Kv, image: &[(Bytes, Bytes)]) -> Result<(), Corrupt> {
-        let mut loader = on_thread(kv);
-        image.chunks(2).try_for_each(|part| loader.add(part.to_vec()))?;
+    fn receive(kv: &mut Kv, entries: &[(Bytes, Bytes)]) -> Result<(), Corrupt> {
+        let mut loader = background_loader(kv);
+        entries.chunks(2).try_for_each(|part| loader.add(part.to_vec()))?;
         loader.finish(kv)
     }
 
     #[test]
-    fn every_part_is_loaded_before_the_state_is_replaced() {
+    fn all_parts_are_loaded_before_state_is_replaced() {
         let (source, mut kv) = (store(20 * PARTS_MAX), store(1));
-        receive(&mut kv, &source.image().collect::<Vec<_>>()).unwrap();
-        assert!(kv.image().eq(source.image()));
+        receive(&mut kv, &source.state_entries().collect::<Vec<_>>()).unwrap();
+        assert!(kv.state_entries().eq(source.state_entries()));
     }
 
     #[test]
-    fn malformed_part_leaves_the_state_wherever_it_is() {
-        let (image, mut kv) = (store(6 * PARTS_MAX).image().collect::<Vec<_>>(), store(1));
-        for at in 0..=image.len() {
-            let mut image = image.clone();
-            image.insert(at, ("z".into(), "z".into()));
-            assert_eq!(receive(&mut kv, &image), Err(Corrupt::new("image: a key of no kind")), "at {at}");
+    fn malformed_part_at_any_position_leaves_state_unchanged() {
+        let (entries, mut kv) = (store(6 * PARTS_MAX).state_entries().collect::<Vec<_>>(), store(1));
+        for position in 0..=entries.len() {
+            let mut entries = entries.clone();
+            entries.insert(position, ("z".into(), "z".into()));
+            assert_eq!(receive(&mut kv, &entries), Err(Corrupt::new("stored state: unknown key prefix")), "at {position}");
             assert_eq!(kv.digest(), store(1).digest());
         }
     }

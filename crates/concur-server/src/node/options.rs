@@ -1,11 +1,11 @@
-//! A node's options, and the settings of its groups that follow from them.
+//! A node's options, and the group settings derived from them.
 
 use super::error::NodeError;
 use super::ids::{hash, member_id};
 #[cfg(feature = "serve")]
-use super::join::Asking;
-use super::join::{Joined, JoinedGroup, added_namespaces};
-use super::peers::Me;
+use super::join::MembershipQuery;
+use super::join::{JoinRecord, JoinedGroup, added_namespaces};
+use super::peers::LocalIdentity;
 #[cfg(feature = "serve")]
 use crate::auth::AuthOptions;
 use crate::handle::store::StoreLimits;
@@ -28,57 +28,57 @@ use std::time::Duration;
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeMember {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its region, or empty.
+    /// The member's region, or empty.
     pub region: String,
-    /// Where peers reach it: `host:port`, or with `https://` before it by TLS; empty within one program.
+    /// The peer address: `host:port`, prefixed with `https://` for TLS. Empty for in-process members.
     pub peer: String,
-    /// Where clients reach it, in the same form, or empty if that is not known.
+    /// The client address in the same form, or empty if unknown.
     pub client: String,
 }
 
-/// A group that a node takes part in.
+/// A group that a node is a member of.
 #[derive(Debug, Clone)]
 pub struct GroupOptions {
-    /// Its id.
+    /// The group's id.
     pub id: GroupId,
-    /// Its namespace.
+    /// The group's namespace.
     pub name: String,
     /// The protocol.
     pub strategy: Strategy,
-    /// What it orders.
+    /// Whether commands are ordered totally or per key.
     pub order: Ordering,
     /// The voters and their quorums.
     pub quorums: QuorumSystem,
-    /// To whom a quorum's messages go.
+    /// Which voters receive the messages of a quorum phase.
     pub volume: Volume,
-    /// How much the log grows before this group's part is replaced by a checkpoint.
+    /// The log growth after which this group's records are replaced by a checkpoint.
     pub checkpoint_bytes: u64,
 }
 
-/// Everything that a node must know.
+/// The options of a node.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
-    /// Tells clusters apart that have the same members.
+    /// Distinguishes clusters that have the same members.
     pub cluster_token: String,
-    /// The members that found the cluster, or that a node which joins may ask; a founder's index is its number.
+    /// The founding members, or the members that a joining node may query. A founder's index is its replica id.
     pub members: Vec<NodeMember>,
-    /// Which of them this node is.
+    /// This node's index in `members`.
     pub me: ReplicaId,
     /// Whether this node joins an existing cluster. A node that has data continues with it either way.
     pub joins: bool,
-    /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts go by the stored data.
+    /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
     pub described_once: bool,
     /// Whether members and strategy may change while the system runs.
     pub dynamic: bool,
-    /// The protocols that a configuration may name.
+    /// Looks up a strategy by the name that a configuration uses.
     pub strategies: fn(&str) -> Option<Strategy>,
-    /// The regions and members that are to lead, the most preferred first.
+    /// The preferred leaders, as regions or members, most preferred first.
     pub lead: Vec<String>,
-    /// In a group without a leader, a voter that is absent for longer becomes an observer until it is back.
+    /// In a leaderless group, a voter that is absent for longer than this becomes an observer until it returns.
     pub absence_max: Option<Duration>,
-    /// Where it keeps its data.
+    /// The data directory.
     pub data_dir: PathBuf,
     /// The groups. The node skips those in which it does not vote.
     pub groups: Vec<GroupOptions>,
@@ -88,70 +88,70 @@ pub struct NodeOptions {
     pub heartbeat: Duration,
     /// The election timeout.
     pub election: Duration,
-    /// The timeout of a request that names no deadline.
+    /// The timeout of a request without a deadline.
     pub request_time_max: Duration,
-    /// How long stopping may take.
+    /// The time limit for a graceful shutdown.
     pub stop_time_max: Duration,
-    /// The largest request.
+    /// The maximum size of a request.
     pub request_bytes_max: usize,
-    /// The largest batch.
+    /// The maximum size of a batch.
     pub batch_bytes_max: usize,
-    /// Batches of this node that may be undecided.
+    /// The maximum number of uncommitted batches from this node.
     pub batches_in_flight_max: usize,
-    /// Commands that may wait.
+    /// The maximum number of queued commands.
     pub pending_commands_max: usize,
-    /// Bytes of decided commands that are kept for members that lag.
+    /// The maximum size of the committed commands retained for lagging members.
     pub retained_bytes_max: usize,
-    /// How many bytes of its latest values each store keeps in memory. It reads the others from the disk.
+    /// The size of each store's cache of recent values. Other values are read from disk.
     pub value_cache_bytes: usize,
     /// How much the log grows before it is truncated.
     pub checkpoint_bytes: u64,
-    /// Bytes of one segment of a log that is created.
+    /// The size of a segment in a newly created log.
     pub segment_bytes: u64,
     /// Whether the log writes with `O_DSYNC` instead of calling `fdatasync`.
     pub log_dsync: bool,
-    /// Space put aside for when the disk is full.
+    /// The disk space reserved for use when the disk is full.
     pub reserve_bytes: u64,
-    /// What history a store keeps.
+    /// The history retention policy of a store.
     pub retention: Retention,
-    /// How it connects to its peers.
+    /// Connects to peers.
     #[cfg(feature = "serve")]
     pub dialer: Dialer,
-    /// Emulated round-trip times to members, by name, for trying regions on one machine.
+    /// Emulated round-trip times to members, by name, for testing multi-region setups on one machine.
     #[cfg(feature = "serve")]
     pub distances: BTreeMap<String, Duration>,
     /// The origins and hosts allowed over plain HTTP.
     #[cfg(feature = "serve")]
     pub http: HttpRules,
-    /// The limits of client listeners. Their drain time follows from `stop_time_max`.
+    /// The limits of client listeners. Their drain time is derived from `stop_time_max`.
     #[cfg(feature = "serve")]
     pub serve: ServeLimits,
-    /// Operations in each list of a transaction.
+    /// The maximum number of operations in each list of a transaction.
     pub txn_ops_max: usize,
-    /// How often an idle watcher gets a progress notification, if it asked for them.
+    /// The interval of progress notifications for idle watchers that requested them.
     pub notify_interval: Duration,
-    /// How passwords are kept and tokens made.
+    /// How passwords are hashed and tokens are issued.
     #[cfg(feature = "serve")]
     pub auth: AuthOptions,
 }
 
 impl NodeOptions {
-    /// The groups that are not on this node, by namespace, each with the names of those who vote in it.
+    /// The groups that are not on this node, by namespace, each with the names of its voters.
     #[cfg(feature = "serve")]
-    pub(crate) fn elsewhere(&self, is_here: impl Fn(&str) -> bool) -> BTreeMap<String, String> {
+    pub(crate) fn remote_groups(&self, is_local: impl Fn(&str) -> bool) -> BTreeMap<String, String> {
         let voters = |group: &GroupOptions| {
             let names = group.quorums.voters.iter().filter_map(|id| self.members.get(usize::from(id.0)));
             names.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
         };
-        self.groups.iter().filter(|group| !is_here(&group.name)).map(|group| (group.name.clone(), voters(group))).collect()
+        self.groups.iter().filter(|group| !is_local(&group.name)).map(|group| (group.name.clone(), voters(group))).collect()
     }
 
-    /// The id of a cluster that these members found: equal for equal tokens, member names and peer addresses.
+    /// The id of the cluster that these members found, derived from the token, the member names and the peer addresses.
     pub fn cluster_id(&self) -> u64 {
-        self.with_addresses(self.link_cluster_id())
+        self.mix_in_addresses(self.link_cluster_id())
     }
 
-    /// The cluster's id on links: equal for equal tokens and member names.
+    /// The cluster id used on peer links, derived from the token and the member names.
     pub(crate) fn link_cluster_id(&self) -> u64 {
         let mut names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
@@ -159,7 +159,7 @@ impl NodeOptions {
     }
 
     /// Mixes the members' peer addresses into an id.
-    pub(crate) fn with_addresses(&self, id: u64) -> u64 {
+    pub(crate) fn mix_in_addresses(&self, id: u64) -> u64 {
         let mut peers: Vec<&str> = self.members.iter().map(|member| member.peer.as_str()).filter(|peer| !peer.is_empty()).collect();
         peers.sort_unstable();
         if peers.is_empty() { id } else { hash(std::iter::once(format!("{id:016x}").as_str()).chain(peers)) }
@@ -176,76 +176,90 @@ impl NodeOptions {
         &self.members[usize::from(self.me.0)].region
     }
 
-    /// Finds this node's cluster and name: in its data, by asking a member, or from the founding description.
-    pub(crate) fn place(&self) -> Result<Place, NodeError> {
+    /// Determines this node's cluster and name: from its data, by querying a member, or from the founding description.
+    pub(crate) fn resolve_identity(&self) -> Result<ClusterIdentity, NodeError> {
         let own = &self.members[usize::from(self.me.0)];
-        if let Some(joined) = Joined::read(&self.data_dir)? {
-            if joined.asked != own.name && joined.name != own.name {
-                let Joined { asked, .. } = &joined;
+        if let Some(joined) = JoinRecord::read(&self.data_dir)? {
+            if joined.requested_name != own.name && joined.name != own.name {
+                let JoinRecord { requested_name, .. } = &joined;
                 let path = self.data_dir.display();
-                let why =
-                    format!("the data in {path} are those of {asked}, and it is started as {}. Name it so, or another directory", own.name);
-                return Err(NodeError::Join { why });
+                let reason = format!(
+                    "the data in {path} belongs to {requested_name}, but this node was started as {}. Use the original name, or another directory",
+                    own.name
+                );
+                return Err(NodeError::Join { why: reason });
             }
-            return Ok(Place { cluster: joined.cluster, name: joined.name.clone(), joined: Some(joined) });
+            return Ok(ClusterIdentity { cluster: joined.cluster, name: joined.name.clone(), join_record: Some(joined) });
         }
-        if let Some(identity) = DataDir::identity_of(&self.data_dir)? {
-            return Ok(Place { cluster: identity.cluster, name: own.name.clone(), joined: None });
+        if let Some(identity) = DataDir::peek_identity(&self.data_dir)? {
+            return Ok(ClusterIdentity { cluster: identity.cluster, name: own.name.clone(), join_record: None });
         }
         if !self.joins {
-            return Ok(Place { cluster: self.link_cluster_id(), name: own.name.clone(), joined: None });
+            return Ok(ClusterIdentity { cluster: self.link_cluster_id(), name: own.name.clone(), join_record: None });
         }
         let joined = self.ask_to_join()?;
-        Ok(Place { cluster: joined.cluster, name: joined.name.clone(), joined: Some(joined) })
+        Ok(ClusterIdentity { cluster: joined.cluster, name: joined.name.clone(), join_record: Some(joined) })
     }
 
     #[cfg(feature = "serve")]
-    fn ask_to_join(&self) -> Result<Joined, NodeError> {
+    fn ask_to_join(&self) -> Result<JoinRecord, NodeError> {
         let own = &self.members[usize::from(self.me.0)];
         let members = self.members.iter().map(|member| member.peer.as_str()).collect();
-        Joined::ask(&Asking { name: &own.name, token: &self.cluster_token, own: &own.peer, members, dialer: &self.dialer })
+        JoinRecord::request(&MembershipQuery {
+            name: &own.name,
+            token: &self.cluster_token,
+            own_address: &own.peer,
+            members,
+            dialer: &self.dialer,
+        })
     }
 
     #[cfg(not(feature = "serve"))]
-    fn ask_to_join(&self) -> Result<Joined, NodeError> {
-        Err(NodeError::Join { why: "this program was built without the feature `serve`, and reaches nobody".into() })
+    fn ask_to_join(&self) -> Result<JoinRecord, NodeError> {
+        Err(NodeError::Join { why: "this binary was built without the `serve` feature, so it cannot connect to other members".into() })
     }
 
-    /// The groups that this node takes part in, and its number in each.
-    pub(crate) fn memberships(&self, place: &Place) -> Result<Vec<Membership>, NodeError> {
-        let joined_later = added_namespaces::read(&self.data_dir)?;
-        let mut memberships = match &place.joined {
-            Some(joined) => self.memberships_in(&joined.groups, place, true)?,
+    /// The groups that this node is a member of, with its replica id in each.
+    pub(crate) fn memberships(&self, cluster_identity: &ClusterIdentity) -> Result<Vec<Membership>, NodeError> {
+        let added_groups = added_namespaces::read(&self.data_dir)?;
+        let mut memberships = match &cluster_identity.join_record {
+            Some(joined) => self.memberships_in(&joined.groups, cluster_identity, true)?,
             None => {
                 let is_founded =
-                    |group: &&GroupOptions| group.quorums.voters.contains(self.me) && joined_later.iter().all(|later| later.id != group.id);
+                    |group: &&GroupOptions| group.quorums.voters.contains(self.me) && added_groups.iter().all(|later| later.id != group.id);
                 let membership = |group: &GroupOptions| Membership {
                     me: self.me,
-                    configuration: self.founding(group),
+                    configuration: self.founding_configuration(group),
                     group: group.clone(),
                     joins: false,
                 };
                 self.groups.iter().filter(is_founded).map(membership).collect()
             }
         };
-        memberships.extend(self.memberships_in(&joined_later, place, true)?);
+        memberships.extend(self.memberships_in(&added_groups, cluster_identity, true)?);
         Ok(memberships)
     }
 
-    /// This node's part in groups that are known by their configurations, and not from the description.
-    pub(crate) fn memberships_in(&self, groups: &[JoinedGroup], place: &Place, joins: bool) -> Result<Vec<Membership>, NodeError> {
+    /// This node's memberships in groups that are known from their configurations instead of the description.
+    pub(crate) fn memberships_in(
+        &self,
+        groups: &[JoinedGroup],
+        cluster_identity: &ClusterIdentity,
+        joins: bool,
+    ) -> Result<Vec<Membership>, NodeError> {
         let mut memberships = Vec::new();
-        for told in groups {
-            let configuration = told.configuration.clone();
-            let unknown =
-                || NodeError::Join { why: format!("it decides by `{}`, which this program does not know", configuration.strategy) };
+        for joined_group in groups {
+            let configuration = joined_group.configuration.clone();
+            let unknown = || NodeError::Join {
+                why: format!("the cluster uses the strategy `{}`, which this binary does not support", configuration.strategy),
+            };
             let strategy = (self.strategies)(&configuration.strategy).ok_or_else(unknown)?;
-            let Some(me) = configuration.named(&place.name).map(|member| member.id) else { continue };
+            let Some(me) = configuration.member_by_name(&cluster_identity.name).map(|member| member.id) else { continue };
             let group = GroupOptions {
-                id: told.id,
-                name: told.namespace.clone(),
+                id: joined_group.id,
+                name: joined_group.namespace.clone(),
                 strategy,
-                order: if told.per_key { Ordering::Partial } else { Ordering::Total },
+                order: if joined_group.per_key { Ordering::Partial } else { Ordering::Total },
                 quorums: configuration.quorums(&strategy),
                 volume: self.groups.first().map_or(Volume::Broadcast, |group| group.volume),
                 checkpoint_bytes: self.checkpoint_bytes,
@@ -255,8 +269,8 @@ impl NodeOptions {
         Ok(memberships)
     }
 
-    /// The configuration with which a group begins.
-    pub(crate) fn founding(&self, group: &GroupOptions) -> Configuration {
+    /// The initial configuration of a group.
+    pub(crate) fn founding_configuration(&self, group: &GroupOptions) -> Configuration {
         let voters = group.quorums.voters;
         let weight = |id: ReplicaId| match &group.quorums.rule {
             QuorumRule::Weighted { weights } => weights.get(usize::from(id.0)).copied().unwrap_or(1),
@@ -268,7 +282,7 @@ impl NodeOptions {
             concur_peers::Member { id, name, role: Role::Voter, weight: weight(id), incarnation: 0, peer, client, region, uid: 0 }
         };
         let mut founding = Configuration::genesis(group.strategy.traits.name, voters.iter().map(member).collect());
-        // Numbers of members that vote elsewhere stay free for them.
+        // Reserve the replica ids of members that vote only in other groups.
         founding.last_id = self.members.len().saturating_sub(1) as u64;
         if let QuorumRule::Counts { prepare, accept, fast } = group.quorums.rule
             && group.quorums != (group.strategy.quorums)(voters)
@@ -278,7 +292,7 @@ impl NodeOptions {
         founding
     }
 
-    /// Bounds of what waits at a store's handle.
+    /// The limits of a store's handle.
     pub(crate) fn store_limits(&self) -> StoreLimits {
         StoreLimits {
             #[cfg(feature = "serve")]
@@ -287,7 +301,7 @@ impl NodeOptions {
         }
     }
 
-    pub(crate) fn settings(&self, membership: &Membership, me: &Me) -> Settings {
+    pub(crate) fn settings(&self, membership: &Membership, me: &LocalIdentity) -> Settings {
         let Membership { me: id, configuration, group, joins } = membership;
         let config = Config {
             group: group.id,
@@ -303,50 +317,49 @@ impl NodeOptions {
         Settings {
             configuration: Arc::new(configuration.clone()),
             incarnation: me.start.incarnation,
-            joins: *joins,
+            joined_existing: *joins,
             strategies: self.strategies,
-            lead: self.lead.clone(),
+            preferred_leaders: self.lead.clone(),
             absence_max: self.absence_max,
             order: group.order,
             volume: group.volume,
             batch_bytes_max: self.batch_bytes_max,
             batches_in_flight_max: self.batches_in_flight_max,
             pending_commands_max: self.pending_commands_max,
-            transfer_bytes_max: TRANSFER_BYTES,
-            bulk_bytes_min: BULK_BYTES_MIN,
-            votes_first: true,
+            transfer_bytes_max: SNAPSHOT_CHUNK_BYTES,
+            flush_bytes_min: WRITE_BATCH_BYTES_MIN,
+            ack_before_apply: true,
             bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
             // This number differs for every run, even between a disk and a copy of it.
-            ..Settings::new(Arc::new(config), group.strategy, BootCount(me.start.run))
+            ..Settings::new(Arc::new(config), group.strategy, BootCount(me.start.nonce))
         }
     }
 }
 
-/// Which cluster a node belongs to.
-pub(crate) struct Place {
+/// The cluster that a node belongs to, and its name there.
+pub(crate) struct ClusterIdentity {
     pub(crate) cluster: u64,
-    /// Its name in it.
     pub(crate) name: String,
-    /// What it was told when it joined, if it did.
-    pub(crate) joined: Option<Joined>,
+    /// Present if the node joined the cluster instead of founding it.
+    pub(crate) join_record: Option<JoinRecord>,
 }
 
-/// A group that this node takes part in.
+/// A group that this node is a member of.
 pub(crate) struct Membership {
     pub(crate) me: ReplicaId,
     pub(crate) configuration: Configuration,
     pub(crate) group: GroupOptions,
-    /// Whether this disk joined the group, and did not found it.
+    /// Whether this disk joined the group instead of founding it.
     pub(crate) joins: bool,
 }
 
-/// Undecided proposals of one proposer, its peers' forwarded ones included.
+/// The maximum number of undecided proposals per proposer, including those forwarded by peers.
 const WINDOW_MAX: usize = 1024;
-/// Leaves room for a request of 32 MiB, and keeps two batches within the largest frame.
+/// Fits a request of 32 MiB, and keeps two batches within the largest frame.
 const MESSAGE_BYTES_MAX: usize = 48 << 20;
-/// The size of a chunk of a snapshot. A busy member sends about one for each sync of its log.
-const TRANSFER_BYTES: usize = 1 << 20;
-/// Fewer changes wait for the next tick: no acknowledgement or reply should wait while they are collected.
-const BULK_BYTES_MIN: u64 = 48 << 10;
-/// A member with fewer commands in two batches may well have no next one.
+/// The size of a snapshot chunk. A busy member sends about one per log sync.
+const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
+/// Smaller batches of changes wait for the next tick, so that collecting them does not delay acknowledgements or replies.
+const WRITE_BATCH_BYTES_MIN: u64 = 48 << 10;
+/// A member with fewer commands than this in two batches is unlikely to have another batch soon.
 const BUNDLE_COMMANDS_MIN: usize = 16;

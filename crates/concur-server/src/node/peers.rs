@@ -1,14 +1,14 @@
-//! The driver's view of the other nodes: which to reach, and the messages to and from them.
+//! The driver's interface to other nodes: which ones to connect to, and the messages to and from them.
 //!
-//! Nodes are known by their ids, which follow from their names; the driver maps them to each group's replica ids. Whom to reach and whom to
-//! accept changes while the node runs ([`Peers::keep`]). [`Links`] carries the messages: over streams, or within one program ([`Local`]).
-//! Links may lose what is sent.
+//! Nodes are identified by ids derived from their names; the driver maps these to each group's replica ids. The set of peers to dial and
+//! accept changes at run time ([`Peers::set_peers`]). [`Links`] carries the messages, over streams or within one process
+//! ([`InProcessTransport`]). Links may lose messages.
 //!
-//! Once a peer tells a node that its disk is an old copy, the node exchanges no messages for the rest of its run: peers that do not
-//! remember the disk would count its vote. A node whose disk is refused for another reason continues with the peers that accept it.
+//! Once a peer reports that a node's disk is a stale copy, the node exchanges no messages for the rest of its run, because peers that do
+//! not remember the disk would count its vote. A node whose disk is rejected for another reason continues with the peers that accept it.
 
-mod known;
-mod local;
+mod in_process;
+mod peer_info;
 #[cfg(feature = "serve")]
 mod streams;
 
@@ -20,83 +20,85 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-pub(crate) use known::{Attributes, FromPeer, Listed, Me, Met, Peer, Told};
-use known::{INBOX_MAX, Standing, lock};
-pub use local::Local;
+pub use in_process::InProcessTransport;
+pub(crate) use peer_info::{Attributes, GroupListing, LocalIdentity, MembershipReport, Peer, PeerEvent, PeerInfo};
+use peer_info::{INBOX_MAX, PeerVerdicts, lock};
 #[cfg(feature = "serve")]
 pub(crate) use streams::connect;
 #[cfg(fuzzing)]
 pub use streams::fuzzing::read_frames;
 
-/// How often peers are told how far the log is durable, at most.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+/// The minimum interval between reports of the durable log position to peers.
+const DURABLE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How peers are reached.
+/// A transport to peers.
 pub(crate) trait Links: Debug {
-    /// Sets the peers to dial and accept, and the groups to list on request. Returns which links ended. Must be called on the runtime.
-    fn keep(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<Listed>) -> Vec<u64>;
+    /// Sets the peers to dial and accept, and the groups to list on request. Returns the nodes whose links were closed. Must be called on
+    /// the runtime.
+    fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64>;
 
     /// Queues an envelope for a peer.
     fn send(&mut self, to: u64, urgent: bool, bytes: Bytes);
 
-    /// The same for one that may wait a moment for the next.
-    fn send_unhurried(&mut self, to: u64, bytes: Bytes) {
+    /// Queues an envelope that may be delayed briefly and coalesced with the next.
+    fn send_deferred(&mut self, to: u64, bytes: Bytes) {
         self.send(to, false, bytes);
     }
 
-    /// Sends the queued envelopes without blocking. Returns whether some are left for a task, which runs only when the caller yields.
+    /// Sends the queued envelopes without blocking. Returns whether any are left for a task, which runs only when the caller yields.
     fn flush(&mut self) -> bool;
 
-    /// Tells the peers how far the log is durable.
-    fn tell(&mut self, log_durable: u64);
+    /// Reports the durable log position to the peers.
+    fn report_durable(&mut self, log_durable: u64);
 
-    /// Asks a node of this cluster which configurations it knows; [`FromPeer::Told`] is the answer. Must be called on the runtime.
-    fn ask(&self, address: String);
+    /// Requests the configurations of a node in this cluster. The response is [`PeerEvent::MembershipReport`]. Must be called on the
+    /// runtime.
+    fn query_membership(&self, address: String);
 
-    /// Ends all links.
+    /// Closes all links.
     fn close(&mut self);
 }
 
-/// The sending side of all links, and the one queue of incoming messages.
+/// The sending side of all links, and the single queue of incoming messages.
 #[derive(Debug)]
 pub(crate) struct Peers {
-    me: Me,
+    me: LocalIdentity,
     links: Box<dyn Links>,
-    inbox: mpsc::Receiver<FromPeer>,
+    inbox: mpsc::Receiver<PeerEvent>,
     connected: BTreeSet<u64>,
-    /// How far the log was durable when peers were told last, and when that was.
-    told: (u64, Option<Instant>),
-    standing: Arc<Mutex<Standing>>,
-    /// This node's disk is an old copy: nothing is exchanged any more.
-    silenced: bool,
+    /// The durable log position last reported to peers, and when it was reported.
+    last_report: (u64, Option<Instant>),
+    peer_verdicts: Arc<Mutex<PeerVerdicts>>,
+    /// This node's disk is a stale copy, so it no longer exchanges messages.
+    is_isolated: bool,
 }
 
 impl Peers {
-    fn new(me: Me, links: Box<dyn Links>, inbox: mpsc::Receiver<FromPeer>, standing: Arc<Mutex<Standing>>) -> Self {
-        Self { me, links, inbox, connected: BTreeSet::new(), told: (0, None), standing, silenced: false }
+    fn new(me: LocalIdentity, links: Box<dyn Links>, inbox: mpsc::Receiver<PeerEvent>, peer_verdicts: Arc<Mutex<PeerVerdicts>>) -> Self {
+        Self { me, links, inbox, connected: BTreeSet::new(), last_report: (0, None), peer_verdicts, is_isolated: false }
     }
 
-    /// Why this node's disk is refused by its peers, if it is.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        let standing = lock(&self.standing);
-        standing.old_copy.as_ref().or_else(|| standing.refused.values().next()).cloned()
+    /// The reason why peers reject this node's disk, if they do.
+    pub(crate) fn disk_rejection(&self) -> Option<String> {
+        let peer_verdicts = lock(&self.peer_verdicts);
+        peer_verdicts.stale_disk.as_ref().or_else(|| peer_verdicts.rejections.values().next()).cloned()
     }
 
-    /// Whether a peer has said that this node was removed from all its groups.
+    /// Whether a peer has reported that this node was removed from all its groups.
     pub(crate) fn is_removed(&self) -> bool {
-        lock(&self.standing).removed
+        lock(&self.peer_verdicts).removed
     }
 
-    /// Tells the peers how far the log is durable, unless they were told a moment ago.
-    pub(crate) fn tell(&mut self, log_durable: u64) {
-        let (told, at) = self.told;
-        if log_durable > told && at.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
-            self.told = (log_durable, Some(Instant::now()));
-            self.links.tell(log_durable);
+    /// Reports the durable log position to the peers, at most once per `DURABLE_REPORT_INTERVAL`.
+    pub(crate) fn report_durable(&mut self, log_durable: u64) {
+        let (reported, reported_at) = self.last_report;
+        if log_durable > reported && reported_at.is_none_or(|reported_at| reported_at.elapsed() >= DURABLE_REPORT_INTERVAL) {
+            self.last_report = (log_durable, Some(Instant::now()));
+            self.links.report_durable(log_durable);
         }
     }
 
-    pub(crate) fn me(&self) -> &Me {
+    pub(crate) fn me(&self) -> &LocalIdentity {
         &self.me
     }
 
@@ -105,22 +107,22 @@ impl Peers {
         self.me.cluster
     }
 
-    /// Sets the peers to reach; see [`Links::keep`].
-    pub(crate) fn keep(&mut self, peers: Vec<Peer>, groups: Vec<Listed>) {
-        if lock(&self.standing).is_silenced() {
+    /// Sets the peers to connect to; see [`Links::set_peers`].
+    pub(crate) fn set_peers(&mut self, peers: Vec<Peer>, groups: Vec<GroupListing>) {
+        if lock(&self.peer_verdicts).must_isolate() {
             return;
         }
         let others = peers.into_iter().filter(|peer| peer.node != self.me.node);
-        let wanted: BTreeMap<u64, Peer> = others.map(|peer| (peer.node, peer)).collect();
-        self.connected.retain(|node| wanted.contains_key(node));
-        for ended in self.links.keep(wanted, groups) {
-            self.connected.remove(&ended);
+        let by_node: BTreeMap<u64, Peer> = others.map(|peer| (peer.node, peer)).collect();
+        self.connected.retain(|node| by_node.contains_key(node));
+        for closed in self.links.set_peers(by_node, groups) {
+            self.connected.remove(&closed);
         }
     }
 
-    /// See [`Links::ask`].
-    pub(crate) fn ask(&self, address: String) {
-        self.links.ask(address);
+    /// See [`Links::query_membership`].
+    pub(crate) fn query_membership(&self, address: String) {
+        self.links.query_membership(address);
     }
 
     /// See [`Links::send`].
@@ -128,9 +130,9 @@ impl Peers {
         self.links.send(to, urgent, bytes);
     }
 
-    /// See [`Links::send_unhurried`].
-    pub(crate) fn send_unhurried(&mut self, to: u64, bytes: Bytes) {
-        self.links.send_unhurried(to, bytes);
+    /// See [`Links::send_deferred`].
+    pub(crate) fn send_deferred(&mut self, to: u64, bytes: Bytes) {
+        self.links.send_deferred(to, bytes);
     }
 
     /// See [`Links::flush`].
@@ -138,11 +140,11 @@ impl Peers {
         self.links.flush()
     }
 
-    /// Ends all links once a peer has said that this node's disk is an old copy. Returns true the first time that it does.
-    pub(crate) fn heed_refusal(&mut self) -> bool {
-        let is_new = !self.silenced && lock(&self.standing).is_silenced();
+    /// Closes all links once a peer has reported that this node's disk is a stale copy. Returns true only on the call that closes them.
+    pub(crate) fn isolate_if_stale(&mut self) -> bool {
+        let is_new = !self.is_isolated && lock(&self.peer_verdicts).must_isolate();
         if is_new {
-            self.silenced = true;
+            self.is_isolated = true;
             self.links.close();
             self.connected.clear();
         }
@@ -150,13 +152,13 @@ impl Peers {
     }
 
     /// Appends the received messages to `into`, without blocking.
-    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, into: &mut Vec<FromPeer>) -> bool {
+    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, into: &mut Vec<PeerEvent>) -> bool {
         let before = into.len();
         let _ = self.inbox.poll_recv_many(cx, into, INBOX_MAX);
         for event in &into[before..] {
             match event {
-                FromPeer::Health(id, Health::Up) => self.connected.insert(*id),
-                FromPeer::Health(id, Health::Down) => self.connected.remove(id),
+                PeerEvent::Health(id, Health::Up) => self.connected.insert(*id),
+                PeerEvent::Health(id, Health::Down) => self.connected.remove(id),
                 _ => true,
             };
         }

@@ -1,34 +1,34 @@
-//! Restores a cluster from etcd's file.
+//! Restores a cluster from an etcd snapshot.
 //!
-//! The store goes on at the next revision, in an epoch of its own. Its leases' clock begins when the new cluster first leads: each lease
-//! then has the remaining time that it had in the file.
+//! The store continues at the next revision, in a new epoch. The lease clock starts when the new cluster first has a leader, and each lease
+//! then has the TTL that remained in the snapshot.
 
 use super::snapshot::PART_BYTES;
-use super::{EtcdSummary, FORCED_EPOCHS, FileError, FileOptions, OfflineError};
-use crate::etcd::file;
+use super::{EtcdSummary, FORCED_EPOCH_GAP, FileError, FileOptions, OfflineError};
+use crate::etcd::storage_format;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId};
 use concur_peers::Configuration;
-use concur_replica::{kept_key, stand_first};
-use concur_store::engine::{Bulk, Engine, EngineError, RedbEngine};
+use concur_replica::{epoch_start_entries, stored_key};
+use concur_store::engine::{Engine, EngineError, RedbEngine, WriteBatch};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-/// Whether it is etcd's file, by its beginning.
-pub(super) fn is_one(file: &mut File) -> std::io::Result<bool> {
-    let mut beginning = Vec::new();
-    file.take(32).read_to_end(&mut beginning)?;
+/// Whether the file starts like an etcd snapshot.
+pub(super) fn is_etcd_snapshot(file: &mut File) -> std::io::Result<bool> {
+    let mut prefix = Vec::new();
+    file.take(32).read_to_end(&mut prefix)?;
     file.seek(SeekFrom::Start(0))?;
-    Ok(file::is_one(&beginning))
+    Ok(storage_format::is_bbolt_file(&prefix))
 }
 
-/// Reads a whole file and says what it holds.
-pub(super) fn examine(path: &Path, file: File, options: FileOptions) -> Result<EtcdSummary, OfflineError> {
-    file::examine(file, options).map_err(|error| OfflineError::Etcd { path: path.to_owned(), error })
+/// Reads an entire file and summarises it.
+pub(super) fn inspect(path: &Path, file: File, options: FileOptions) -> Result<EtcdSummary, OfflineError> {
+    storage_format::inspect(file, options).map_err(|error| OfflineError::Etcd { path: path.to_owned(), error })
 }
 
-/// Puts the store of a file into a group that begins with these members. The remaining time of leases counts from `logged_ms` on.
+/// Installs a file's store into a group with the given founding members. Remaining lease TTLs count from `logged_ms`.
 pub(super) fn install(
     engine: &mut RedbEngine,
     group: GroupId,
@@ -37,61 +37,61 @@ pub(super) fn install(
     founding: Configuration,
     logged_ms: u64,
 ) -> Result<Configuration, OfflineError> {
-    // No term that a client has seen of etcd comes again.
+    // Never reuse a term that a client has seen from etcd.
     let after = Configuration {
-        epoch: Epoch(FORCED_EPOCHS),
-        asked: Epoch(FORCED_EPOCHS),
-        history: Epoch(FORCED_EPOCHS),
-        term_base: summary.term.max(FORCED_EPOCHS),
+        epoch: Epoch(FORCED_EPOCH_GAP),
+        asked: Epoch(FORCED_EPOCH_GAP),
+        history: Epoch(FORCED_EPOCH_GAP),
+        term_base: summary.term.max(FORCED_EPOCH_GAP),
         ..founding
     };
-    let failed = |failed| match failed {
-        Failed::File(error) => OfflineError::Etcd { path: path.to_owned(), error },
-        Failed::Engine(error) => error.into(),
+    let failure = |failure| match failure {
+        InstallError::File(error) => OfflineError::Etcd { path: path.to_owned(), error },
+        InstallError::Engine(error) => error.into(),
     };
-    put_all(engine, group, path, summary, &after, logged_ms).map_err(failed)?;
+    install_entries(engine, group, path, summary, &after, logged_ms).map_err(failure)?;
     Ok(after)
 }
 
-fn put_all(
+fn install_entries(
     engine: &mut RedbEngine,
     group: GroupId,
     path: &Path,
     summary: &EtcdSummary,
     after: &Configuration,
     logged_ms: u64,
-) -> Result<(), Failed> {
+) -> Result<(), InstallError> {
     engine.begin_install(group)?;
     let file = File::open(path).map_err(FileError::from)?;
-    let (mut part, mut bytes) = (Bulk::new(), 0);
-    file::Import::new(file, summary)?.entries(logged_ms, |key: Bytes, value: Bytes| -> Result<(), Failed> {
+    let (mut part, mut bytes) = (WriteBatch::new(), 0);
+    storage_format::Importer::new(file, summary)?.emit_entries(logged_ms, |key: Bytes, value: Bytes| -> Result<(), InstallError> {
         bytes += key.len() + value.len();
-        part.push((kept_key(&key), Some(value)));
+        part.push((stored_key(&key), Some(value)));
         if bytes >= PART_BYTES {
             engine.install(group, &std::mem::take(&mut part))?;
             bytes = 0;
         }
         Ok(())
     })?;
-    let head = stand_first(after);
+    let head = epoch_start_entries(after);
     let mark = head.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
     part.extend(head.into_iter().map(|(key, value)| (key, Some(value))));
     engine.install(group, &part)?;
     Ok(engine.finish_install(group, &mark)?)
 }
 
-enum Failed {
+enum InstallError {
     File(FileError),
     Engine(EngineError),
 }
 
-impl From<FileError> for Failed {
+impl From<FileError> for InstallError {
     fn from(error: FileError) -> Self {
         Self::File(error)
     }
 }
 
-impl From<EngineError> for Failed {
+impl From<EngineError> for InstallError {
     fn from(error: EngineError) -> Self {
         Self::Engine(error)
     }

@@ -1,20 +1,22 @@
 //! Inspects snapshot files, and restores a member's data directory from them.
 //!
-//! Every member of the new cluster is restored from the same files. All derive the same cluster id, which no earlier cluster had, since it
-//! follows from the files' contents as well as from the members' names and the token.
+//! Every member of the new cluster is restored from the same files, and all derive the same cluster id. That id differs from any earlier
+//! cluster's, because it depends on the files' contents as well as on the member names and the token.
 
 use super::staging::Staging;
-use super::{CACHE_BYTES, EtcdSummary, FORCED_EPOCHS, FileOptions, OfflineError, etcd, order_word, raised, refuse_etcd};
-use crate::node::ids::{member_id, stored_id};
+use super::{
+    CACHE_BYTES, EtcdSummary, FORCED_EPOCH_GAP, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, reject_etcd_directory,
+};
+use crate::node::ids::{member_id, restored_cluster_id};
 use crate::node::{GroupOptions, NodeError, NodeOptions, files};
 use crate::random::random;
 use bytes::Bytes;
 use concur_core::{Corrupt, Epoch, GroupId, Ordering};
-use concur_kv::{Revision, RevisionBump, image_summary};
+use concur_kv::{Revision, RevisionBump, state_summary};
 use concur_peers::{Configuration, FEATURE_LEVEL};
-use concur_replica::{configuration_of, is_of_replica, logged_ms_of, machine_key, stand_elsewhere};
+use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch};
 use concur_store::dir::{DataDir, Owner};
-use concur_store::engine::{Bulk, Engine, RedbEngine};
+use concur_store::engine::{Engine, RedbEngine, WriteBatch};
 use concur_store::snapshot::{SnapshotError, SnapshotReader};
 use std::fs::File;
 use std::io::{BufReader, ErrorKind, Read};
@@ -23,47 +25,47 @@ use std::time::{Duration, SystemTime};
 
 /// The size of one part when a snapshot is installed.
 pub(super) const PART_BYTES: usize = 1 << 20;
-const READ_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// What a snapshot holds.
+/// A summary of a Concur snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: u64,
-    /// The node that made it.
+    /// The node that took the snapshot.
     pub node: u64,
     /// The group.
     pub group: GroupId,
     /// The membership and the strategy.
     pub configuration: Configuration,
-    /// How the store orders.
+    /// The store's ordering: "total" or "per-key".
     pub order: &'static str,
     /// The store's revision.
     pub revision: i64,
-    /// The logged time at which it was made.
+    /// The logged time at which the snapshot was taken.
     pub logged_ms: u64,
-    /// Entries of the state.
+    /// The number of state entries.
     pub entries: u64,
-    /// Bytes of their keys and values.
+    /// The total size of their keys and values.
     pub bytes: u64,
-    /// A hash of everything in it.
+    /// A hash of all entries.
     pub hash: u64,
-    /// The entries that are not the store's.
-    head: Vec<(Bytes, Bytes)>,
+    /// The entries that belong to the replica instead of the store.
+    replica_entries: Vec<(Bytes, Bytes)>,
     /// Whether the revision was raised.
-    is_raised: bool,
+    is_bumped: bool,
 }
 
-/// What a file holds, of either kind.
+/// A summary of a snapshot file in either format.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Held {
-    /// A snapshot of Concur's own.
+pub enum SnapshotInfo {
+    /// A Concur snapshot.
     Concur(Summary),
-    /// etcd's file.
+    /// An etcd snapshot.
     Etcd(EtcdSummary),
 }
 
-impl Held {
+impl SnapshotInfo {
     /// The store's revision.
     pub fn revision(&self) -> i64 {
         match self {
@@ -72,7 +74,7 @@ impl Held {
         }
     }
 
-    /// The epoch in which it was made; none if no epoch was.
+    /// The epoch in which the snapshot was taken, or `None` for an etcd snapshot.
     pub fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Concur(summary) => Some(summary.configuration.epoch),
@@ -80,15 +82,15 @@ impl Held {
         }
     }
 
-    /// A number that tells files apart, and clusters that made equal ones.
-    fn described(&self) -> u64 {
+    /// A number that distinguishes files, and identical files from different clusters.
+    fn fingerprint(&self) -> u64 {
         match self {
             Self::Concur(summary) => summary.hash ^ summary.cluster,
             Self::Etcd(summary) => summary.hash,
         }
     }
 
-    /// The logged time at which it was made, if it says.
+    /// The logged time at which the snapshot was taken, if the format records it.
     pub(super) fn logged_ms(&self) -> Option<u64> {
         match self {
             Self::Concur(summary) => Some(summary.logged_ms),
@@ -99,70 +101,79 @@ impl Held {
     fn order(&self) -> &'static str {
         match self {
             Self::Concur(summary) => summary.order,
-            Self::Etcd(_) => order_word(concur_kv::Ordering::Total),
+            Self::Etcd(_) => ordering_name(concur_kv::Ordering::Total),
         }
     }
 }
 
-/// The result for one namespace.
+/// The result of a restore for one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoredNamespace {
     /// The namespace.
     pub namespace: String,
-    /// What the snapshot held, if there was one; else the namespace begins empty.
-    pub from: Option<Held>,
+    /// The snapshot's summary, or `None` if the namespace had no snapshot and starts empty.
+    pub from: Option<SnapshotInfo>,
     /// The new membership and its epoch.
     pub after: Configuration,
 }
 
-/// Reads a whole file of either kind and says what it holds.
-pub fn look(path: &Path, options: FileOptions) -> Result<Held, OfflineError> {
+/// Reads an entire snapshot file in either format, and summarises it.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or is corrupt, or if its revision cannot be raised as `options` requests.
+pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, OfflineError> {
     let unreadable = |error: std::io::Error| OfflineError::Snapshot { path: path.to_owned(), error: error.into() };
     let mut file = File::open(path).map_err(unreadable)?;
-    if etcd::is_one(&mut file).map_err(unreadable)? {
-        return etcd::examine(path, file, options).map(Held::Etcd);
+    if etcd::is_etcd_snapshot(&mut file).map_err(unreadable)? {
+        return etcd::inspect(path, file, options).map(SnapshotInfo::Etcd);
     }
-    let mut summary = examine(file).map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })?;
-    // A store that is ordered per key has no revision of its own; `restore` refuses a raise that applies to no file.
-    if options.raise > 0 && summary.order == order_word(concur_kv::Ordering::Total) {
-        summary.revision = raised(summary.revision, options.raise).ok_or_else(|| OfflineError::NotRaised { path: path.to_owned() })?;
-        (summary.hash, summary.is_raised) = (fold(summary.hash, &options.raise.to_le_bytes()), true);
+    let mut summary = inspect_snapshot(file).map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })?;
+    // A store ordered per key has no global revision. `restore` rejects a revision bump that applies to no file.
+    if options.raise > 0 && summary.order == ordering_name(concur_kv::Ordering::Total) {
+        summary.revision =
+            bumped_revision(summary.revision, options.raise).ok_or_else(|| OfflineError::NotRaised { path: path.to_owned() })?;
+        (summary.hash, summary.is_bumped) = (hash_bytes(summary.hash, &options.raise.to_le_bytes()), true);
     }
-    Ok(Held::Concur(summary))
+    Ok(SnapshotInfo::Concur(summary))
 }
 
-/// Reads a whole snapshot of Concur's own and says what it holds. An error: it is not one, or not as it was written.
-pub fn examine(stream: impl Read) -> Result<Summary, SnapshotError> {
-    read_through(stream).map_err(|error| match error {
-        SnapshotError::Io(error) if error.kind() == ErrorKind::UnexpectedEof => other("it ends before its end"),
+/// Reads an entire Concur snapshot, and summarises it.
+///
+/// # Errors
+///
+/// Fails if the stream cannot be read, is not a Concur snapshot of a key-value store, or is corrupt.
+pub fn inspect_snapshot(stream: impl Read) -> Result<Summary, SnapshotError> {
+    summarise(stream).map_err(|error| match error {
+        SnapshotError::Io(error) if error.kind() == ErrorKind::UnexpectedEof => damaged_error("it is truncated"),
         error => error,
     })
 }
 
-fn read_through(stream: impl Read) -> Result<Summary, SnapshotError> {
-    let mut stream = BufReader::with_capacity(READ_BYTES, stream);
+fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
+    let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
     let mut reader = SnapshotReader::new(&mut stream)?;
     let header = reader.header().clone();
-    let (mut entries, mut bytes, mut hash, mut head, mut kind) = (0, 0, 0xcbf2_9ce4_8422_2325, Vec::new(), None);
+    let (mut entries, mut bytes, mut hash, mut replica_entries, mut kind) = (0, 0, 0xcbf2_9ce4_8422_2325, Vec::new(), None);
     for entry in reader.by_ref() {
         let (key, value) = entry?;
         entries += 1;
         bytes += (key.len() + value.len()) as u64;
-        hash = fold(fold(hash, &key), &value);
+        hash = hash_bytes(hash_bytes(hash, &key), &value);
         if let Some(key) = machine_key(&key) {
-            kind = kind.or(image_summary(&key, &value).map_err(|_| other("its store's summary cannot be read"))?);
+            kind = kind.or(state_summary(&key, &value).map_err(|_| damaged_error("the store's summary cannot be decoded"))?);
         }
-        if is_of_replica(&key) {
-            head.push((key, value));
+        if is_replica_key(&key) {
+            replica_entries.push((key, value));
         }
     }
     if stream.read(&mut [0])? > 0 {
-        return Err(other("something follows its end"));
+        return Err(damaged_error("it has trailing data"));
     }
-    let unreadable = |_: Corrupt| other("what it says of its group cannot be read");
-    let configuration = configuration_of(&head).map_err(unreadable)?.ok_or_else(|| other("it does not say who was in"))?;
-    let (ordering, revision) = kind.ok_or_else(|| other("it is not of a key-value store"))?;
-    let (order, logged_ms) = (order_word(ordering), logged_ms_of(&head).map_err(unreadable)?);
+    let unreadable = |_: Corrupt| damaged_error("the group's metadata cannot be decoded");
+    let configuration = configuration_of(&replica_entries).map_err(unreadable)?.ok_or_else(|| damaged_error("it has no membership"))?;
+    let (ordering, revision) = kind.ok_or_else(|| damaged_error("it is not a snapshot of a key-value store"))?;
+    let (order, logged_ms) = (ordering_name(ordering), logged_ms_of(&replica_entries).map_err(unreadable)?);
     let (cluster, node, group) = (header.cluster, header.node, header.group);
     Ok(Summary {
         cluster,
@@ -175,42 +186,52 @@ fn read_through(stream: impl Read) -> Result<Summary, SnapshotError> {
         entries,
         bytes,
         hash,
-        head,
-        is_raised: false,
+        replica_entries,
+        is_bumped: false,
     })
 }
 
-/// Makes the data directory of a founding member from snapshots, at most one for each of its namespaces; those without one begin
-/// empty. The directory may exist and be a mount point. It gets its identity only when it is whole.
-pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], taken: FileOptions) -> Result<Vec<Restored>, OfflineError> {
+/// Creates a founding member's data directory from snapshots, at most one per namespace. Namespaces without a snapshot start empty. The
+/// directory may already exist and may be a mount point. It receives its identity only once it is complete.
+///
+/// # Errors
+///
+/// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt or does not match a configured namespace and its
+/// ordering, if two snapshots belong to the same namespace, or on an I/O error.
+pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileOptions) -> Result<Vec<RestoredNamespace>, OfflineError> {
     let root = &options.data_dir;
-    refuse_etcd(root)?;
-    if !Staging::is_free(root)? {
+    reject_etcd_directory(root)?;
+    if !Staging::is_available(root)? {
         return Err(OfflineError::Used { path: root.clone() });
     }
-    let files = examine_all(options, snapshots, taken)?;
-    if let Some((_, path, _)) = files.first().filter(|_| taken.raise > 0 && files.iter().all(|(group, ..)| group.order != Ordering::Total))
+    let files = inspect_all(options, snapshots, file_options)?;
+    if let Some((_, path, _)) =
+        files.first().filter(|_| file_options.raise > 0 && files.iter().all(|(group, ..)| group.order != Ordering::Total))
     {
         return Err(OfflineError::NotRaised { path: (*path).clone() });
     }
-    let described = files.iter().fold(options.link_cluster_id(), |id, (_, _, held)| id.rotate_left(7) ^ held.described());
+    let fingerprint = files.iter().fold(options.link_cluster_id(), |id, (_, _, info)| id.rotate_left(7) ^ info.fingerprint());
     let staging = Staging::begin(root)?;
-    let restored = make(options, staging.path(), stored_id(described), &files)?;
+    let restored = build_directory(options, staging.path(), restored_cluster_id(fingerprint), &files)?;
     staging.finish()?;
     Ok(restored)
 }
 
-type Examined<'a> = (&'a GroupOptions, &'a PathBuf, Held);
+type InspectedFile<'a> = (&'a GroupOptions, &'a PathBuf, SnapshotInfo);
 
-/// Every file, whose namespace it is of and what it holds, in the order of the namespaces.
-fn examine_all<'a>(options: &'a NodeOptions, snapshots: &'a [PathBuf], taken: FileOptions) -> Result<Vec<Examined<'a>>, OfflineError> {
-    let mut found: Vec<Examined<'a>> = Vec::new();
+/// Returns each file with its namespace and summary, sorted by group id.
+fn inspect_all<'a>(
+    options: &'a NodeOptions,
+    snapshots: &'a [PathBuf],
+    file_options: FileOptions,
+) -> Result<Vec<InspectedFile<'a>>, OfflineError> {
+    let mut found: Vec<InspectedFile<'a>> = Vec::new();
     for path in snapshots {
-        let held = look(path, taken)?;
-        // etcd has one namespace: the one that etcd's clients are served.
-        let id = match &held {
-            Held::Concur(summary) => summary.group,
-            Held::Etcd(_) => options.etcd_group,
+        let info = inspect_file(path, file_options)?;
+        // etcd has a single keyspace, which maps to the namespace that serves the etcd API.
+        let id = match &info {
+            SnapshotInfo::Concur(summary) => summary.group,
+            SnapshotInfo::Etcd(_) => options.etcd_group,
         };
         let Some(group) = options.groups.iter().find(|group| group.id == id) else {
             let namespaces = options.groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -220,63 +241,70 @@ fn examine_all<'a>(options: &'a NodeOptions, snapshots: &'a [PathBuf], taken: Fi
             return Err(OfflineError::Twice { first: (*first).clone(), second: path.clone() });
         }
         let wanted = if group.order == Ordering::Total { "total" } else { "per-key" };
-        if held.order() != wanted {
-            let (namespace, found) = (group.name.clone(), held.order());
+        if info.order() != wanted {
+            let (namespace, found) = (group.name.clone(), info.order());
             return Err(OfflineError::OtherOrder { path: path.clone(), namespace, found, wanted });
         }
-        found.push((group, path, held));
+        found.push((group, path, info));
     }
     found.sort_by_key(|(group, ..)| group.id);
     Ok(found)
 }
 
-/// Fills a directory.
-fn make(options: &NodeOptions, root: &Path, cluster: u64, files: &[Examined<'_>]) -> Result<Vec<Restored>, OfflineError> {
+/// Writes the restored data into `root`.
+fn build_directory(
+    options: &NodeOptions,
+    root: &Path,
+    cluster: u64,
+    files: &[InspectedFile<'_>],
+) -> Result<Vec<RestoredNamespace>, OfflineError> {
     let name = &options.members[usize::from(options.me.0)].name;
     let wall_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64;
     let node = member_id(cluster, name);
-    let owner = Owner { cluster, node, name: name.clone(), incarnation: wall_ms, salt: random(), level: FEATURE_LEVEL };
+    let owner = Owner { cluster, node, name: name.clone(), incarnation: wall_ms, salt: random(), feature_level: FEATURE_LEVEL };
     let dir = DataDir::open(root, &owner)?;
     let mut engine = RedbEngine::open(&dir.state_file(), CACHE_BYTES)?;
     engine.pack()?;
-    // Leases could not be renewed since.
-    let logged_ms = files.iter().filter_map(|(_, _, held)| held.logged_ms()).max().unwrap_or(0);
+    // Leases cannot have been renewed since the snapshots were taken.
+    let logged_ms = files.iter().filter_map(|(_, _, info)| info.logged_ms()).max().unwrap_or(0);
     let mut restored = Vec::new();
     for group in options.groups.iter().filter(|group| group.quorums.voters.contains(options.me)) {
-        let founding = Configuration { cluster_id: options.with_addresses(cluster), ..options.founding(group) };
-        let Some((_, path, held)) = files.iter().find(|(of, ..)| of.id == group.id) else {
-            restored.push(Restored { namespace: group.name.clone(), from: None, after: founding });
+        let founding = Configuration { cluster_id: options.mix_in_addresses(cluster), ..options.founding_configuration(group) };
+        let Some((_, path, info)) = files.iter().find(|(file_group, ..)| file_group.id == group.id) else {
+            restored.push(RestoredNamespace { namespace: group.name.clone(), from: None, after: founding });
             continue;
         };
-        let after = match held {
-            Held::Concur(summary) => {
+        let after = match info {
+            SnapshotInfo::Concur(summary) => {
                 let next = |before: &Configuration| {
-                    let epoch = Epoch(before.epoch.0 + FORCED_EPOCHS);
-                    Configuration { epoch, asked: epoch, history: epoch, term_base: before.term_base + FORCED_EPOCHS, ..founding }
+                    let epoch = Epoch(before.epoch.0 + FORCED_EPOCH_GAP);
+                    Configuration { epoch, asked: epoch, history: epoch, term_base: before.term_base + FORCED_EPOCH_GAP, ..founding }
                 };
                 let corrupt = |error| NodeError::Corrupt { group: group.name.clone(), error };
-                let (after, changed) = stand_elsewhere(&summary.head, next).map_err(corrupt)?;
-                let bump = summary.is_raised.then(|| plan_bump(path, summary.revision)).transpose()?;
-                install(&mut engine, group.id, path, bump.as_ref(), changed)?;
+                let (after, changed_entries) = rebase_to_epoch(&summary.replica_entries, next).map_err(corrupt)?;
+                let bump = summary.is_bumped.then(|| plan_bump(path, summary.revision)).transpose()?;
+                install(&mut engine, group.id, path, bump.as_ref(), changed_entries)?;
                 after
             }
-            Held::Etcd(summary) => etcd::install(&mut engine, group.id, path, summary, founding, logged_ms)?,
+            SnapshotInfo::Etcd(summary) => etcd::install(&mut engine, group.id, path, summary, founding, logged_ms)?,
         };
-        restored.push(Restored { namespace: group.name.clone(), from: Some(held.clone()), after });
+        restored.push(RestoredNamespace { namespace: group.name.clone(), from: Some(info.clone()), after });
     }
     if !files.is_empty() {
-        files::note_last_alive(&dir, logged_ms)?;
+        files::record_last_alive(&dir, logged_ms)?;
     }
     Ok(restored)
 }
 
 /// The first pass over a snapshot whose revision is raised.
 fn plan_bump(path: &Path, revision: i64) -> Result<RevisionBump, OfflineError> {
-    let failed = |error| OfflineError::Snapshot { path: path.to_owned(), error };
+    let to_error = |error| OfflineError::Snapshot { path: path.to_owned(), error };
     let mut bump = RevisionBump::to(Revision(revision));
-    for entry in SnapshotReader::open(path).map_err(failed)? {
-        let (key, value) = entry.map_err(failed)?;
-        machine_key(&key).map_or(Ok(()), |key| bump.observe(&key, &value)).map_err(|_| failed(other("a record cannot be read")))?;
+    for entry in SnapshotReader::open(path).map_err(to_error)? {
+        let (key, value) = entry.map_err(to_error)?;
+        machine_key(&key)
+            .map_or(Ok(()), |key| bump.observe(&key, &value))
+            .map_err(|_| to_error(damaged_error("a record cannot be read")))?;
     }
     Ok(bump)
 }
@@ -286,15 +314,15 @@ fn install(
     group: GroupId,
     path: &Path,
     bump: Option<&RevisionBump>,
-    changed: Vec<(Bytes, Bytes)>,
+    changed_entries: Vec<(Bytes, Bytes)>,
 ) -> Result<(), OfflineError> {
-    let failed = |error| OfflineError::Snapshot { path: path.to_owned(), error };
+    let to_error = |error| OfflineError::Snapshot { path: path.to_owned(), error };
     engine.begin_install(group)?;
-    let (mut part, mut bytes) = (Bulk::new(), 0);
-    for entry in SnapshotReader::open(path).map_err(failed)? {
-        let (key, value) = entry.map_err(failed)?;
+    let (mut part, mut bytes) = (WriteBatch::new(), 0);
+    for entry in SnapshotReader::open(path).map_err(to_error)? {
+        let (key, value) = entry.map_err(to_error)?;
         let value = match (bump, machine_key(&key)) {
-            (Some(bump), Some(key)) => bump.rewrite(&key, value).map_err(|_| failed(other("a record cannot be read")))?,
+            (Some(bump), Some(key)) => bump.rewrite(&key, value).map_err(|_| to_error(damaged_error("a record cannot be read")))?,
             _ => Some(value),
         };
         let Some(value) = value else { continue };
@@ -305,18 +333,18 @@ fn install(
             bytes = 0;
         }
     }
-    let mark = changed.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
-    part.extend(changed.into_iter().map(|(key, value)| (key, Some(value))));
+    let mark = changed_entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
+    part.extend(changed_entries.into_iter().map(|(key, value)| (key, Some(value))));
     engine.install(group, &part)?;
     Ok(engine.finish_install(group, &mark)?)
 }
 
-fn other(what: &'static str) -> SnapshotError {
+fn damaged_error(what: &'static str) -> SnapshotError {
     SnapshotError::Damaged { chunk: 0, what }
 }
 
 /// FNV-1a, with the length in front.
-fn fold(hash: u64, bytes: &[u8]) -> u64 {
+fn hash_bytes(hash: u64, bytes: &[u8]) -> u64 {
     let length = (bytes.len() as u64).to_le_bytes();
     length.iter().chain(bytes).fold(hash, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }

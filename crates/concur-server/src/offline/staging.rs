@@ -1,18 +1,18 @@
-//! Builds a data directory inside its final place, which may be a mount point with a read-only parent.
+//! Staging builds a data directory inside its final location, which may be a mount point with a read-only parent.
 //!
-//! The files are made in a subdirectory and then moved up, the identity last. While that subdirectory exists, a node refuses to start there,
-//! and another restore may replace whatever the interrupted one left.
+//! The files are created in a subdirectory and then moved up, the identity last. While that subdirectory exists, a node does not start
+//! there, and another restore may replace the leftovers of the interrupted one.
 
 use crate::node::NodeError;
 use crate::node::error::io;
-use crate::node::files::RESTORING;
+use crate::node::files::RESTORE_STAGING_DIR;
 use concur_store::create_private_directory;
 use std::fs;
 use std::io::{ErrorKind, Result as IoResult};
 use std::path::{Path, PathBuf};
 
 const IDENTITY: &str = "identity";
-/// A new file system has this directory.
+/// A newly created file system has this directory.
 const LOST_AND_FOUND: &str = "lost+found";
 
 pub(super) struct Staging {
@@ -22,21 +22,21 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Whether a directory is missing, empty, or holds only an interrupted restore.
-    pub(super) fn is_free(root: &Path) -> Result<bool, NodeError> {
+    pub(super) fn is_available(root: &Path) -> Result<bool, NodeError> {
         match entries(root) {
-            Ok(entries) => Ok(entries.is_empty() || root.join(RESTORING).is_dir() && !root.join(IDENTITY).exists()),
+            Ok(entries) => Ok(entries.is_empty() || root.join(RESTORE_STAGING_DIR).is_dir() && !root.join(IDENTITY).exists()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
             Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(false),
             Err(error) => Err(io(format!("cannot read {}", root.display()))(error)),
         }
     }
 
-    /// Starts in a directory that [is free](Self::is_free).
+    /// Starts staging in a directory that [is available](Self::is_available).
     pub(super) fn begin(root: &Path) -> Result<Self, NodeError> {
-        let path = root.join(RESTORING);
+        let path = root.join(RESTORE_STAGING_DIR);
         let prepare = || {
             create_private_directory(root)?;
-            // The subdirectory goes last, since it marks the others as leftovers.
+            // Remove the subdirectory last, because it marks the other entries as leftovers.
             let mut leftovers = entries(root)?;
             leftovers.sort_by_key(|entry| *entry == path);
             leftovers.iter().try_for_each(|entry| if entry.is_dir() { fs::remove_dir_all(entry) } else { fs::remove_file(entry) })

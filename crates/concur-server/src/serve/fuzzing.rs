@@ -2,9 +2,9 @@
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The bytes of a connection as the HTTP layer receives them.
+/// Returns a connection's bytes as the HTTP library receives them after the repair.
 pub async fn repair_authorities(connection: impl AsyncRead + Unpin) -> std::io::Result<Vec<u8>> {
-    let (mut connection, mut repaired) = (super::authority::Readable::new(connection), Vec::new());
+    let (mut connection, mut repaired) = (super::authority_repair::AuthorityRepairStream::new(connection), Vec::new());
     connection.is_http2().await?;
     connection.read_to_end(&mut repaired).await?;
     Ok(repaired)

@@ -1,9 +1,9 @@
-//! A client's HTTP/2 connection, on the `h2` crate.
+//! Serves a client's HTTP/2 connection directly on the `h2` crate.
 //!
-//! In each turn the connection's task lets the calls go on whose answers have come, accepts requests, and writes once. Short calls run within
-//! that task; a service gives streams and long answers tasks of their own ([`Responder::spawn`]).
+//! On each poll, the connection's task advances the calls that are ready, accepts new requests, and writes once. Short calls run inside
+//! that task. A service spawns separate tasks for streams and large responses ([`Responder::spawn`]).
 //!
-//! Frames, flow control and header compression are not here: `h2` does those.
+//! `h2` handles framing, flow control and header compression.
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -17,55 +17,56 @@ use http::Request;
 use tokio::task::unconstrained;
 use tokio::time::{sleep, timeout};
 
-use super::authority::Readable;
-use super::counted::Counted;
-use super::exchange::{Received, Responder};
-use super::gather::Gather;
-use super::{Client, Ended, ServeLimits, is_grpc};
-use crate::seldom::seldom;
+use super::authority_repair::AuthorityRepairStream;
+use super::http2_stream::{RequestBody, Responder};
+use super::metered_stream::MeteredStream;
+use super::write_coalescer::WriteCoalescer;
+use super::{ClientInfo, ConnectionResult, ServeLimits, is_grpc};
+use crate::wake_gate::gated;
 
-/// A call that runs within its connection's task.
-pub(crate) type Calling<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
+/// A call that runs inside its connection's task.
+pub(crate) type CallFuture<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
 
-/// A service that takes requests of HTTP/2 without hyper in between.
-pub(crate) trait Direct: Send + Sync + std::fmt::Debug {
-    /// Begins to answer. Returns the call if the connection is to run it; such a call does little work each time it is polled.
-    fn begin(&self, request: Request<Received>, responder: Responder) -> Option<Calling<'_>>;
+/// A service that handles HTTP/2 requests without hyper.
+pub(crate) trait Http2Service: Send + Sync + std::fmt::Debug {
+    /// Starts handling a request. Returns a future if the connection's task should drive the call. That future must do little work per
+    /// poll.
+    fn start_call(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>>;
 }
 
 /// The size of a keep-alive with its gRPC prefix, and what `h2` charges for buffering a small frame.
 const SMALL_FRAME_BYTES: usize = 14;
 const FRAME_OVERHEAD_BYTES: usize = 256;
 
-type Wire = Gather<Readable<Counted>>;
+type Transport = WriteCoalescer<AuthorityRepairStream<MeteredStream>>;
 
-/// Serves a connection whose preface has come. After `stop` the client gets GOAWAY and may finish what it began.
+/// Serves a connection whose preface has arrived. After `stop`, the client receives GOAWAY and in-flight calls may finish.
 pub(super) async fn serve(
-    stream: Readable<Counted>,
-    service: &dyn Direct,
-    client: &Client,
+    stream: AuthorityRepairStream<MeteredStream>,
+    service: &dyn Http2Service,
+    client: &ClientInfo,
     limits: &ServeLimits,
     stop: impl Future<Output = ()>,
-) -> Ended {
-    let wire = Gather::new(stream);
-    let mut connection = builder(limits).handshake(&wire).await?;
-    poll_fn(|cx| wire.poll_send(cx)).await?;
-    let mut dead = pin!(seldom(ping_until_dead(connection.ping_pong(), &wire, limits)));
-    let mut serving = Serving { connection, wire: &wire, service, client, calls: FuturesUnordered::new() };
+) -> ConnectionResult {
+    let transport = WriteCoalescer::new(stream);
+    let mut connection = builder(limits).handshake(&transport).await?;
+    poll_fn(|cx| transport.poll_send(cx)).await?;
+    let mut ping_timeout = pin!(gated(ping_until_dead(connection.ping_pong(), &transport, limits)));
+    let mut driver = ConnectionDriver { connection, transport: &transport, service, client, calls: FuturesUnordered::new() };
     let (mut stop, mut stopping) = (pin!(stop), false);
     poll_fn(|cx| {
         if !stopping && stop.as_mut().poll(cx).is_ready() {
             stopping = true;
-            serving.connection.graceful_shutdown();
+            driver.connection.graceful_shutdown();
         }
-        let ended = serving.turn(cx);
-        if ended.is_pending() && dead.as_mut().poll(cx).is_ready() {
-            // One attempt to say so: a dead client may never make room for it.
-            serving.connection.abrupt_shutdown(Reason::NO_ERROR);
-            let _ = serving.connection.poll_closed(cx);
-            return Poll::Ready(Err("the client did not answer a ping in time (--grpc-keepalive-timeout)".into()));
+        let result = driver.poll_connection(cx);
+        if result.is_pending() && ping_timeout.as_mut().poll(cx).is_ready() {
+            // Try only once to send GOAWAY: a dead client may never drain the socket.
+            driver.connection.abrupt_shutdown(Reason::NO_ERROR);
+            let _ = driver.connection.poll_closed(cx);
+            return Poll::Ready(Err("the client did not acknowledge a ping in time (--grpc-keepalive-timeout)".into()));
         }
-        ended
+        result
     })
     .await
 }
@@ -79,19 +80,19 @@ fn builder(limits: &ServeLimits) -> Builder {
         .max_frame_size(limits.frame_bytes_max)
         .max_header_list_size(limits.header_bytes_max)
         .max_send_buffer_size(limits.send_buffer_bytes_max)
-        // Enough for a window full of the smallest messages, each in a frame of its own, as clients send keep-alives.
+        // Allow a full window of minimal messages, one per frame, which is how clients send keep-alives.
         .data_frame_budget(limits.connection_window_bytes as usize / SMALL_FRAME_BYTES * FRAME_OVERHEAD_BYTES)
-        // With fewer, one burst of cancelled calls would cut every watch and lease of the connection.
+        // With a lower limit, one burst of cancelled calls would end every watch and lease stream of the connection.
         .max_pending_accept_reset_streams(limits.streams_max as usize);
     builder
 }
 
-/// Pings a silent client, and returns when it does not answer in time.
-async fn ping_until_dead(pings: Option<PingPong>, wire: &Wire, limits: &ServeLimits) {
+/// Pings an idle client, and returns when a ping times out.
+async fn ping_until_dead(pings: Option<PingPong>, transport: &Transport, limits: &ServeLimits) {
     let Some(mut pings) = pings.filter(|_| !limits.ping_interval.is_zero()) else { return pending().await };
     loop {
-        while let Some(left) = limits.ping_interval.checked_sub(wire.silent_for()) {
-            sleep(left).await;
+        while let Some(remaining) = limits.ping_interval.checked_sub(transport.idle_time()) {
+            sleep(remaining).await;
         }
         if !matches!(timeout(limits.ping_time_max, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
             return;
@@ -99,35 +100,35 @@ async fn ping_until_dead(pings: Option<PingPong>, wire: &Wire, limits: &ServeLim
     }
 }
 
-struct Serving<'c> {
-    connection: Connection<&'c Wire, Bytes>,
-    wire: &'c Wire,
-    service: &'c dyn Direct,
-    client: &'c Client,
-    /// They begin in the order in which they came. [`ServeLimits::streams_max`] bounds them.
-    calls: FuturesUnordered<Calling<'c>>,
+struct ConnectionDriver<'c> {
+    connection: Connection<&'c Transport, Bytes>,
+    transport: &'c Transport,
+    service: &'c dyn Http2Service,
+    client: &'c ClientInfo,
+    /// In-flight calls, started in arrival order and bounded by [`ServeLimits::streams_max`].
+    calls: FuturesUnordered<CallFuture<'c>>,
 }
 
-impl Serving<'_> {
-    fn turn(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
+impl ConnectionDriver<'_> {
+    fn poll_connection(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionResult> {
         loop {
-            // Counted against the task's budget, many answers would leave none for the write.
+            // Bypass Tokio's cooperative budget. Otherwise many responses would exhaust it before the write.
             while let Poll::Ready(Some(())) = pin!(unconstrained(self.calls.next())).poll(cx) {}
-            let waiting = self.calls.len();
-            // Accepting also encodes what the calls answered.
+            let calls_before = self.calls.len();
+            // `poll_accept` also encodes the queued responses.
             while let Poll::Ready(accepted) = self.connection.poll_accept(cx) {
                 let Some((mut request, respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
-                // Extensions allocate, and only the rules of plain HTTP ask whether a request was encrypted.
+                // Extensions allocate, and only the plain HTTP rules need the `Encrypted` marker.
                 if self.client.encrypted && is_grpc(&request) {
-                    self.client.identify(&mut request);
+                    self.client.add_client_name(&mut request);
                 } else {
-                    self.client.mark(&mut request);
+                    self.client.add_tls_extensions(&mut request);
                 }
-                self.calls.extend(self.service.begin(request.map(Received::new), Responder::new(respond)));
+                self.calls.extend(self.service.start_call(request.map(RequestBody::new), Responder::new(respond)));
             }
-            if self.calls.len() == waiting {
-                // A full socket wakes the task when it has room.
-                let _ = self.wire.poll_send(cx)?;
+            if self.calls.len() == calls_before {
+                // A full socket wakes the task when it becomes writable.
+                let _ = self.transport.poll_send(cx)?;
                 return Poll::Pending;
             }
         }

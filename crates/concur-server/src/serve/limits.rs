@@ -5,37 +5,38 @@ use std::time::Duration;
 /// Bounds the resources that one listener's connections may use.
 #[derive(Debug, Clone)]
 pub struct ServeLimits {
-    /// Open connections.
+    /// The maximum number of open connections.
     pub connections_max: usize,
-    /// Requests and streams under way on one HTTP/2 connection.
+    /// The maximum number of concurrent requests and streams on one HTTP/2 connection.
     pub streams_max: u32,
-    /// Bytes that a peer may send ahead on one stream.
+    /// The HTTP/2 flow-control window of one stream.
     pub stream_window_bytes: u32,
-    /// Bytes that a peer may send ahead on one connection, over all its streams.
+    /// The HTTP/2 flow-control window of one connection, across all its streams.
     pub connection_window_bytes: u32,
     /// The largest HTTP/2 frame accepted.
     pub frame_bytes_max: u32,
-    /// The headers of one request.
+    /// The maximum size of one request's headers.
     pub header_bytes_max: u32,
-    /// Bytes of answers buffered for one stream.
+    /// The maximum number of response bytes buffered for one stream.
     pub send_buffer_bytes_max: usize,
-    /// How long a client may take to connect and send its first request's headers; one of HTTP/2, its preface.
+    /// How long a new client may take to send its first request's headers, or the HTTP/2 preface.
     pub header_time_max: Duration,
-    /// How long an HTTP/1 connection may rest until the next request's headers are there.
+    /// How long an HTTP/1 connection may be idle before the next request's headers have arrived.
     pub rest_time_max: Duration,
-    /// Bytes of requests that are not whole yet, over all connections; the first 64 KiB of each are free.
+    /// The memory budget for partially received requests, across all connections. The first 64 KiB of each request are exempt.
     pub unread_bytes_max: usize,
-    /// How long such a request may take to come whole.
+    /// How long the body of a request that counts against that budget may take to arrive.
     pub body_time_max: Duration,
-    /// How often the server pings a silent HTTP/2 connection; zero: never.
+    /// How often the server pings an idle HTTP/2 connection. Zero disables pings.
     pub ping_interval: Duration,
-    /// How long the client may take to answer a ping.
+    /// How long the client may take to acknowledge a ping.
     pub ping_time_max: Duration,
-    /// How far apart a client's pings must be; zero: no limit.
+    /// The minimum interval between a client's pings. Zero disables the limit.
     pub ping_apart_min: Duration,
-    /// How long requests under way may take after the stop signal.
+    /// How long in-flight requests may run after the stop signal.
     pub drain_time_max: Duration,
-    /// Threads that serve clients' connections, the node's own counted. Other listeners, and [`serve`](super::serve), use the caller's thread alone.
+    /// The number of threads that serve client connections, including the node's own. Other listeners and [`serve`](super::serve) use only
+    /// the caller's thread.
     pub threads: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Where connections come from: a port, or a Unix socket.
+//! `Listener` accepts connections on a TCP port or a Unix socket.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -10,13 +10,13 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 /// A bound socket.
 #[derive(Debug)]
 pub enum Listener {
-    /// A port.
+    /// A TCP port.
     Tcp(TcpListener),
-    /// A Unix socket, and its file, which goes with it.
+    /// A Unix socket, and its file, which is removed with it.
     Unix(UnixListener, SocketFile),
 }
 
-/// The file of a Unix socket. It is removed when this is dropped.
+/// The file of a Unix socket, removed on drop.
 #[derive(Debug)]
 pub struct SocketFile(pub PathBuf);
 
@@ -37,16 +37,16 @@ impl Listener {
     pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, from) = listener.accept().await?;
+                let (stream, remote) = listener.accept().await?;
                 if let Err(error) = stream.set_nodelay(true) {
-                    tracing::debug!(%error, "a connection was gone before it was served");
+                    tracing::debug!(%error, "the connection closed before it was served");
                 }
                 // A dual-stack socket reports an IPv4 client by a mapped address.
-                Ok((stream, SocketAddr::new(from.ip().to_canonical(), from.port())))
+                Ok((stream, SocketAddr::new(remote.ip().to_canonical(), remote.port())))
             }
             Self::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;
-                // Once there is a connection, its bytes are read and written by the same calls, whatever kind it is.
+                // A connected Unix socket uses the same read and write calls as TCP, so it is wrapped as a `TcpStream`.
                 let stream = std::net::TcpStream::from(OwnedFd::from(stream.into_std()?));
                 Ok((TcpStream::from_std(stream)?, (Ipv6Addr::UNSPECIFIED, 0).into()))
             }

@@ -1,7 +1,7 @@
-//! The threads that serve clients' connections: the listener's own, and others with a current-thread runtime each.
+//! The threads that serve client connections: the listener's own, and workers that each have a current-thread runtime.
 //!
-//! They get connections in turn. A connection stays on its thread with all its calls, so only requests to the node and their answers cross
-//! threads. No thread takes work from another.
+//! Connections are assigned round-robin. A connection and all its calls stay on one thread, so only requests to the node and their
+//! responses cross threads. There is no work stealing.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,52 +11,52 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// How long a thread that stops waits for blocking work that its clients left behind, such as the hash of a password.
+/// How long a stopping thread waits for leftover blocking work, such as password hashing.
 const BLOCKING_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The default has the listener's thread alone. Dropping it ends the others and waits for them.
+/// The default has no workers. Dropping it stops and joins the workers.
 #[derive(Debug, Default)]
-pub(super) struct Threads {
-    others: Vec<(Handle, JoinHandle<()>)>,
+pub(super) struct ClientThreads {
+    workers: Vec<(Handle, JoinHandle<()>)>,
     /// Each thread runs until its sender is dropped.
-    running: Vec<oneshot::Sender<()>>,
-    turn: AtomicUsize,
+    stop_senders: Vec<oneshot::Sender<()>>,
+    next_index: AtomicUsize,
 }
 
-impl Threads {
-    /// Starts all but one of `count` threads.
+impl ClientThreads {
+    /// Starts `count - 1` workers; the listener's thread is the remaining one.
     pub(super) fn start(count: usize) -> io::Result<Self> {
         let mut threads = Self::default();
         for number in 1..count {
-            let (running, stopped) = oneshot::channel();
-            let (tell, started) = std::sync::mpsc::channel();
+            let (stop_sender, stopped) = oneshot::channel();
+            let (handle_sender, handle_receiver) = std::sync::mpsc::channel();
             let run = move || match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
-                    let _ = tell.send(Ok(runtime.handle().clone()));
+                    let _ = handle_sender.send(Ok(runtime.handle().clone()));
                     let _ = runtime.block_on(stopped);
                     runtime.shutdown_timeout(BLOCKING_TIME_MAX);
                 }
-                Err(error) => drop(tell.send(Err(error))),
+                Err(error) => drop(handle_sender.send(Err(error))),
             };
             let thread = std::thread::Builder::new().name(format!("clients-{number}")).spawn(run)?;
-            threads.others.push((started.recv().map_err(io::Error::other)??, thread));
-            threads.running.push(running);
+            threads.workers.push((handle_receiver.recv().map_err(io::Error::other)??, thread));
+            threads.stop_senders.push(stop_sender);
         }
         Ok(threads)
     }
 
-    /// The runtime that serves the next connection; `None`: the listener's own.
-    pub(super) fn next(&self) -> Option<&Handle> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % (self.others.len() + 1);
-        self.others.get(turn).map(|(runtime, _)| runtime)
+    /// The runtime for the next connection, or `None` for the listener's own.
+    pub(super) fn next_runtime(&self) -> Option<&Handle> {
+        let index = self.next_index.fetch_add(1, Ordering::Relaxed) % (self.workers.len() + 1);
+        self.workers.get(index).map(|(runtime, _)| runtime)
     }
 }
 
-impl Drop for Threads {
+impl Drop for ClientThreads {
     fn drop(&mut self) {
-        self.running.clear();
-        for (_, thread) in self.others.drain(..) {
-            // A thread that panicked has said so.
+        self.stop_senders.clear();
+        for (_, thread) in self.workers.drain(..) {
+            // The panic hook has already reported a panic.
             let _ = thread.join();
         }
     }

@@ -1,11 +1,11 @@
-//! A watch that is read one answer after the other: by the native API, and by programs that embed a member.
+//! A single watch that is read response by response. The native API and applications that embed a member use it.
 
-use super::{Ask, Change, Create, Inlet, Kind, Response, StreamId, WatchRequest, queue};
-use crate::handle::store::{Refusal, StoreHandle};
+use super::{Change, Response, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue};
+use crate::handle::store::{StoreHandle, StoreRequestError};
 use bytes::Bytes;
 use tokio_stream::StreamExt;
 
-/// Responses, and bytes of them, that wait for a reader.
+/// The maximum number and total size of the responses queued for a reader.
 const RESPONSES_MAX: usize = 16;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
@@ -14,67 +14,67 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 pub struct KeyChange {
     /// The key.
     pub key: Bytes,
-    /// Its value; nothing if it was deleted.
+    /// The new value, or `None` if the key was deleted.
     pub value: Option<Bytes>,
     /// The revision of the change.
     pub revision: u64,
-    /// The value before, if it was asked for and there was one.
+    /// The previous value, if it was requested and existed; otherwise empty.
     pub previous: Bytes,
 }
 
 /// One response of a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
-    /// Changes, possibly none, after which everything up to a revision was sent.
+pub enum WatchUpdate {
+    /// Zero or more changes, and the revision up to which all changes have now been sent.
     Changes(Vec<KeyChange>, u64),
-    /// The history from the first revision of interest on is gone; this is the oldest that is left.
+    /// The requested history was compacted; this is the oldest remaining revision.
     Compacted(u64),
-    /// The watch ended for this reason, and would at any member.
+    /// The watch ended for this reason, and would end on any other member too.
     Ended(String),
-    /// The watch is over here; another member may serve it.
-    Elsewhere(String),
+    /// This member can no longer serve the watch, but another may.
+    Unavailable(String),
 }
 
 /// A watch on a stream of its own.
 #[derive(Debug)]
-pub struct Events {
+pub struct Subscription {
     start: i64,
-    inlet: Inlet,
+    receiver: ResponseReceiver,
 }
 
-impl Events {
-    /// Asks for a watch. `needs_leader`: it is over once no leader has been known for three election timeouts.
-    pub async fn open(store: &StoreHandle, create: Create, needs_leader: bool) -> Result<Self, Refusal> {
+impl Subscription {
+    /// Creates a watch. If `needs_leader` is set, the watch ends after three election timeouts without a leader.
+    pub async fn open(store: &StoreHandle, create: WatchSpec, needs_leader: bool) -> Result<Self, StoreRequestError> {
         let stream = StreamId::next();
-        let (outlet, inlet) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+        let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
         let start = create.start;
-        for ask in [Ask::Open { outlet, needs_leader }, Ask::Create(create)] {
-            store.watch(WatchRequest { stream, ask }).await?;
+        for action in [WatchAction::Open { sender, needs_leader }, WatchAction::Create(create)] {
+            store.watch(WatchRequest { stream, action }).await?;
         }
-        Ok(Self { start, inlet })
+        Ok(Self { start, receiver })
     }
 
     /// The next response; `None` after the end. The first confirms that the watch was created.
-    pub async fn next(&mut self) -> Option<Told> {
-        Some(match self.inlet.next().await? {
-            Ok(response) => told(self.start, &response),
-            Err(why) => Told::Elsewhere(why.to_string()),
+    pub async fn next(&mut self) -> Option<WatchUpdate> {
+        Some(match self.receiver.next().await? {
+            Ok(response) => to_update(self.start, &response),
+            Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
         })
     }
 }
 
-fn told(start: i64, response: &Response) -> Told {
+fn to_update(start: i64, response: &Response) -> WatchUpdate {
     let current = response.revision.0;
     let (changes, seen) = match &response.kind {
-        Kind::NotCreated(why) => return Told::Ended(why.to_string()),
-        Kind::Cancelled => return Told::Ended("it was cancelled".into()),
-        Kind::Aborted(why) => return Told::Ended(why.clone()),
-        Kind::Compacted(oldest) => return Told::Compacted(number(oldest.0)),
-        // What was written before the watch began may still come.
-        Kind::Created => (&[][..], if start > 0 { current.min(start - 1) } else { current }),
-        Kind::Changes { changes, .. } => (&changes[..], changes.last().map_or(current, |last| last.revision().0)),
+        ResponseKind::CreateFailed(reason) => return WatchUpdate::Ended(reason.to_string()),
+        ResponseKind::Cancelled => return WatchUpdate::Ended("the watch was cancelled".into()),
+        ResponseKind::Aborted(reason) => return WatchUpdate::Ended(reason.clone()),
+        ResponseKind::Compacted(oldest) => return WatchUpdate::Compacted(revision_to_u64(oldest.0)),
+        // Changes from before the watch was created may still follow.
+        ResponseKind::Created => (&[][..], if start > 0 { current.min(start - 1) } else { current }),
+        ResponseKind::Changes { changes, .. } => (&changes[..], changes.last().map_or(current, |last| last.revision().0)),
     };
-    Told::Changes(changes.iter().map(|change| key_change(change)).collect(), number(seen))
+    WatchUpdate::Changes(changes.iter().map(|change| key_change(change)).collect(), revision_to_u64(seen))
 }
 
 fn key_change(change: &Change) -> KeyChange {
@@ -82,11 +82,11 @@ fn key_change(change: &Change) -> KeyChange {
     KeyChange {
         key: kv.key,
         value: (!change.is_delete()).then_some(kv.value),
-        revision: number(kv.mod_revision.0),
+        revision: revision_to_u64(kv.mod_revision.0),
         previous: change.previous().map(|kv| kv.value.clone()).unwrap_or_default(),
     }
 }
 
-fn number(revision: i64) -> u64 {
+fn revision_to_u64(revision: i64) -> u64 {
     u64::try_from(revision).unwrap_or(0)
 }

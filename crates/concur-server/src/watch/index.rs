@@ -1,8 +1,8 @@
-//! Which watchers a key concerns.
+//! An index from keys to their watchers.
 //!
-//! Watchers of one key are found by hash. Ranges are kept by their start; a prefix, which nearly every range is, is found by
-//! the prefixes of the key, so that a thousand watched prefixes cost a key of forty bytes forty look-ups and no more. Other ranges
-//! are looked at one by one from the first whose start is not above the key.
+//! Single-key watchers are found by hash. Nearly every range is a prefix, and prefixes are found by looking up each prefix of the key, so a
+//! 40-byte key costs at most 40 lookups even with a thousand watched prefixes. Other ranges are sorted by their start, and those that start
+//! at or before the key are scanned linearly.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,21 +10,21 @@ use bytes::Bytes;
 
 use super::hub::WatcherKey;
 
-/// What a watcher watches.
+/// The keys that a watcher watches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Interest {
-    One(Bytes),
+pub(super) enum WatchedRange {
+    Key(Bytes),
     Prefix(Bytes),
     Range { start: Bytes, end: Bytes },
     From(Bytes),
 }
 
-impl Interest {
-    /// By etcd's rules of ranges; nothing if the range is empty.
-    pub(super) fn of(key: Bytes, range_end: Bytes) -> Option<Self> {
+impl WatchedRange {
+    /// Interprets a range as etcd does. Returns `None` if the range is empty.
+    pub(super) fn new(key: Bytes, range_end: Bytes) -> Option<Self> {
         let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key };
         match &range_end[..] {
-            [] => Some(Self::One(key)),
+            [] => Some(Self::Key(key)),
             [0] => Some(Self::From(key)),
             end if key >= end => None,
             end if prefix_end(&key).as_deref() == Some(end) => Some(Self::Prefix(key)),
@@ -34,7 +34,7 @@ impl Interest {
 
     pub(super) fn covers(&self, key: &[u8]) -> bool {
         match self {
-            Self::One(one) => one == key,
+            Self::Key(watched) => watched == key,
             Self::Prefix(prefix) => key.starts_with(prefix),
             Self::Range { start, end } => start <= key && key < &end[..],
             Self::From(start) => start <= key,
@@ -44,48 +44,48 @@ impl Interest {
 
 /// The first key after every key with this prefix, if there is one.
 fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let keep = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
-    let mut end = prefix[..=keep].to_vec();
-    end[keep] += 1;
+    let last = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
     Some(end)
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Index {
-    ones: HashMap<Bytes, Vec<WatcherKey>>,
+pub(super) struct WatcherIndex {
+    keys: HashMap<Bytes, Vec<WatcherKey>>,
     prefixes: HashMap<Bytes, Vec<WatcherKey>>,
-    /// How many prefixes have which length.
+    /// The number of watched prefixes of each length.
     prefix_lengths: BTreeMap<usize, usize>,
-    /// By start; without an end, every key from the start on.
+    /// Sorted by start. A range without an end covers every key from its start on.
     ranges: BTreeMap<(Bytes, WatcherKey), Option<Bytes>>,
 }
 
-impl Index {
+impl WatcherIndex {
     pub(super) fn is_empty(&self) -> bool {
-        self.ones.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty()
+        self.keys.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty()
     }
 
-    pub(super) fn insert(&mut self, interest: &Interest, watcher: WatcherKey) {
-        match interest {
-            Interest::One(key) => self.ones.entry(key.clone()).or_default().push(watcher),
-            Interest::Prefix(prefix) => {
+    pub(super) fn insert(&mut self, range: &WatchedRange, watcher: WatcherKey) {
+        match range {
+            WatchedRange::Key(key) => self.keys.entry(key.clone()).or_default().push(watcher),
+            WatchedRange::Prefix(prefix) => {
                 self.prefixes.entry(prefix.clone()).or_default().push(watcher);
                 *self.prefix_lengths.entry(prefix.len()).or_default() += 1;
             }
-            Interest::Range { start, end } => {
+            WatchedRange::Range { start, end } => {
                 self.ranges.insert((start.clone(), watcher), Some(end.clone()));
             }
-            Interest::From(start) => {
+            WatchedRange::From(start) => {
                 self.ranges.insert((start.clone(), watcher), None);
             }
         }
     }
 
-    pub(super) fn remove(&mut self, interest: &Interest, watcher: WatcherKey) {
-        match interest {
-            Interest::One(key) => take_out(&mut self.ones, key, watcher),
-            Interest::Prefix(prefix) => {
-                take_out(&mut self.prefixes, prefix, watcher);
+    pub(super) fn remove(&mut self, range: &WatchedRange, watcher: WatcherKey) {
+        match range {
+            WatchedRange::Key(key) => remove_watcher(&mut self.keys, key, watcher),
+            WatchedRange::Prefix(prefix) => {
+                remove_watcher(&mut self.prefixes, prefix, watcher);
                 if let Some(count) = self.prefix_lengths.get_mut(&prefix.len()) {
                     *count -= 1;
                     if *count == 0 {
@@ -93,7 +93,7 @@ impl Index {
                     }
                 }
             }
-            Interest::Range { start, .. } | Interest::From(start) => {
+            WatchedRange::Range { start, .. } | WatchedRange::From(start) => {
                 self.ranges.remove(&(start.clone(), watcher));
             }
         }
@@ -101,7 +101,7 @@ impl Index {
 
     /// Calls `found` with each watcher of `key`.
     pub(super) fn visit(&self, key: &[u8], mut found: impl FnMut(WatcherKey)) {
-        if let Some(watchers) = self.ones.get(key) {
+        if let Some(watchers) = self.keys.get(key) {
             watchers.iter().for_each(|&watcher| found(watcher));
         }
         for (&length, _) in self.prefix_lengths.range(..=key.len()) {
@@ -120,7 +120,7 @@ impl Index {
     }
 }
 
-fn take_out(map: &mut HashMap<Bytes, Vec<WatcherKey>>, key: &Bytes, watcher: WatcherKey) {
+fn remove_watcher(map: &mut HashMap<Bytes, Vec<WatcherKey>>, key: &Bytes, watcher: WatcherKey) {
     if let Some(watchers) = map.get_mut(key) {
         watchers.retain(|&other| other != watcher);
         if watchers.is_empty() {
@@ -138,40 +138,40 @@ mod tests {
     }
 
     #[test]
-    fn ranges_mean_what_etcd_means() {
-        assert_eq!(Interest::of(bytes("a"), bytes("")), Some(Interest::One(bytes("a"))));
-        assert_eq!(Interest::of(bytes("a"), bytes("b")), Some(Interest::Prefix(bytes("a"))));
-        assert_eq!(Interest::of(bytes("a"), bytes("c")), Some(Interest::Range { start: bytes("a"), end: bytes("c") }));
-        assert_eq!(Interest::of(bytes("a"), bytes("\0")), Some(Interest::From(bytes("a"))));
-        assert_eq!(Interest::of(bytes(""), bytes("\0")), Some(Interest::From(bytes("\0"))));
-        assert_eq!(Interest::of(bytes("b"), bytes("a")), None);
-        assert_eq!(Interest::of(bytes("b"), bytes("b")), None);
+    fn ranges_follow_etcd_semantics() {
+        assert_eq!(WatchedRange::new(bytes("a"), bytes("")), Some(WatchedRange::Key(bytes("a"))));
+        assert_eq!(WatchedRange::new(bytes("a"), bytes("b")), Some(WatchedRange::Prefix(bytes("a"))));
+        assert_eq!(WatchedRange::new(bytes("a"), bytes("c")), Some(WatchedRange::Range { start: bytes("a"), end: bytes("c") }));
+        assert_eq!(WatchedRange::new(bytes("a"), bytes("\0")), Some(WatchedRange::From(bytes("a"))));
+        assert_eq!(WatchedRange::new(bytes(""), bytes("\0")), Some(WatchedRange::From(bytes("\0"))));
+        assert_eq!(WatchedRange::new(bytes("b"), bytes("a")), None);
+        assert_eq!(WatchedRange::new(bytes("b"), bytes("b")), None);
         assert_eq!(prefix_end(b"a\xff"), Some(b"b".to_vec()));
         assert_eq!(prefix_end(b"\xff\xff"), None);
     }
 
     #[test]
-    fn the_index_finds_exactly_those_that_cover_the_key() {
-        let interests = [("a", ""), ("a", "b"), ("a", "c"), ("ab", "\0"), ("ab", "ac"), ("b", ""), ("", "\0"), ("abc", "abd")];
-        let interests = interests.map(|(key, end)| Interest::of(bytes(key), bytes(end)).expect("not empty"));
-        let mut index = Index::default();
-        for (n, interest) in interests.iter().enumerate() {
-            index.insert(interest, WatcherKey(n as u64));
+    fn index_finds_exactly_the_covering_watchers() {
+        let ranges = [("a", ""), ("a", "b"), ("a", "c"), ("ab", "\0"), ("ab", "ac"), ("b", ""), ("", "\0"), ("abc", "abd")];
+        let ranges = ranges.map(|(key, end)| WatchedRange::new(bytes(key), bytes(end)).expect("not empty"));
+        let mut index = WatcherIndex::default();
+        for (n, range) in ranges.iter().enumerate() {
+            index.insert(range, WatcherKey(n as u64));
         }
-        let check = |index: &Index, left: &[usize]| {
+        let check = |index: &WatcherIndex, remaining: &[usize]| {
             for key in ["a", "ab", "abc", "abcd", "ac", "b", "ba", "c", "\0", "z"] {
                 let mut found = Vec::new();
                 index.visit(key.as_bytes(), |watcher| found.push(watcher.0 as usize));
                 found.sort_unstable();
-                let wanted: Vec<usize> = left.iter().copied().filter(|&n| interests[n].covers(key.as_bytes())).collect();
-                assert_eq!(found, wanted, "{key:?}");
+                let expected: Vec<usize> = remaining.iter().copied().filter(|&n| ranges[n].covers(key.as_bytes())).collect();
+                assert_eq!(found, expected, "{key:?}");
             }
         };
-        let mut left: Vec<usize> = (0..interests.len()).collect();
-        check(&index, &left);
-        while let Some(n) = left.pop() {
-            index.remove(&interests[n], WatcherKey(n as u64));
-            check(&index, &left);
+        let mut remaining: Vec<usize> = (0..ranges.len()).collect();
+        check(&index, &remaining);
+        while let Some(n) = remaining.pop() {
+            index.remove(&ranges[n], WatcherKey(n as u64));
+            check(&index, &remaining);
         }
         assert!(index.is_empty());
     }

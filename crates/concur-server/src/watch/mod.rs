@@ -1,15 +1,17 @@
-//! Watches: how the store's changes reach their watchers.
+//! Watches: the delivery of a store's changes to its watchers.
 //!
-//! One [`Hub`] runs beside the state of a namespace, on the node's thread. After every step that applies commands, the driver gives it the
-//! state ([`Hub::advance`]); it finds the watchers of what changed, shares each [`Change`] among all of them, and pushes responses into
-//! each stream's bounded [`queue`](Outlet). It never waits: a watcher whose stream has no room falls *behind*, leaves the index, and is
-//! served from the store's history in slices once there is room again; a watcher created in the past starts that way. When it has caught up
-//! it returns to the index. A watcher that falls behind what was compacted is cancelled with the compacted revision.
+//! Each namespace has one [`Hub`], which runs on the node's thread. After every step that applies commands, the driver calls
+//! [`Hub::advance`] with the state. The hub finds the watchers of the changed keys, shares each [`Change`] among them, and pushes responses
+//! into each stream's bounded [`queue`](ResponseSender).
 //!
-//! Ids and the order of responses are etcd's: `created` comes before events, all events of one revision come in one
-//! response unless the watcher takes fragments, progress comes only when everything before it was sent.
+//! The hub never blocks. A watcher whose queue is full becomes *lagging*: it leaves the index and is served from the store's history in
+//! slices once there is capacity. A watcher created at a past revision starts as lagging. It returns to the index when it has caught up. A
+//! watcher that lags behind the compacted revision is cancelled with that revision.
 //!
-//! It holds no events of its own and does no I/O; time is an argument of [`Hub::tick`].
+//! Ids and the order of responses follow etcd: `created` precedes events, all events of one revision are in one response unless the watcher
+//! accepts fragments, and a progress response is sent only after all earlier events.
+//!
+//! The hub stores no events and performs no I/O; time is an argument of [`Hub::tick`].
 
 mod events;
 pub(crate) mod hub;
@@ -17,24 +19,24 @@ mod index;
 mod queue;
 mod response;
 
-pub use events::{Events, KeyChange, Told};
+pub use events::{KeyChange, Subscription, WatchUpdate};
 pub use hub::{Hub, HubLimits};
 #[cfg(feature = "serve")]
 pub(crate) use queue::Backlog;
-pub use queue::{Inlet, Outlet, queue};
-pub use response::{Change, Ended, Kind, NO_WATCH, NotCreated, Response};
+pub use queue::{ResponseReceiver, ResponseSender, queue};
+pub use response::{Change, CreateError, NO_WATCH, Response, ResponseKind, StreamEndReason};
 
 use bytes::Bytes;
-use concur_kv::Asker;
+use concur_kv::Account;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-/// A gauge: a number that goes up and down.
+/// A gauge that can be shared between threads.
 #[derive(Debug, Default)]
-pub struct Level(AtomicI64);
+pub struct AtomicGauge(AtomicI64);
 
-impl Level {
-    fn add(&self, by: i64) {
-        self.0.fetch_add(by, Ordering::Relaxed);
+impl AtomicGauge {
+    fn add(&self, delta: i64) {
+        self.0.fetch_add(delta, Ordering::Relaxed);
     }
 
     /// The current value.
@@ -43,17 +45,17 @@ impl Level {
     }
 }
 
-/// What a hub counts.
+/// The statistics of a hub.
 #[derive(Debug, Default)]
-pub struct Counts {
-    /// Streams that are open.
-    pub streams: Level,
-    /// Watchers on them.
-    pub watchers: Level,
-    /// Lagging watchers.
-    pub behind: Level,
-    /// Changes sent in total.
-    pub told: AtomicU64,
+pub struct WatchStats {
+    /// The number of open streams.
+    pub streams: AtomicGauge,
+    /// The number of watchers on all streams.
+    pub watchers: AtomicGauge,
+    /// The number of lagging watchers.
+    pub lagging: AtomicGauge,
+    /// The total number of events sent.
+    pub events_sent: AtomicU64,
 }
 
 /// The id of one client's watch stream, unique in a process.
@@ -61,69 +63,69 @@ pub struct Counts {
 pub struct StreamId(pub u64);
 
 impl StreamId {
-    /// A name that no other stream of this process has.
+    /// Returns an id that is unique within this process.
     pub(crate) fn next() -> Self {
         static STREAMS: AtomicU64 = AtomicU64::new(1);
         Self(STREAMS.fetch_add(1, Ordering::Relaxed))
     }
 }
 
-/// What a stream asks of the hub.
+/// A request from a stream to the hub.
 #[derive(Debug)]
 pub struct WatchRequest {
-    /// Which stream.
+    /// The requesting stream.
     pub stream: StreamId,
-    /// What it asks.
-    pub ask: Ask,
+    /// The requested action.
+    pub action: WatchAction,
 }
 
-/// What a stream can ask.
+/// The actions that a stream can request.
 #[derive(Debug)]
-pub enum Ask {
+pub enum WatchAction {
     /// Registers the stream; always its first request.
     Open {
-        /// Where its responses go.
-        outlet: Outlet,
-        /// Whether it must end when no leader is known.
+        /// The queue for the stream's responses.
+        sender: ResponseSender,
+        /// Whether the stream must end when no leader is known.
         needs_leader: bool,
     },
     /// Creates a watch.
-    Create(Create),
+    Create(WatchSpec),
     /// Cancels a watch.
     Cancel(i64),
-    /// Asks up to which revision everything was sent.
+    /// Requests the revision up to which all events have been sent.
     Progress,
-    /// Reports that the stream's queue has room again.
-    Room,
+    /// Reports that the stream's queue has capacity again.
+    Drained,
     /// Removes the stream.
     Close,
-    /// Ends the stream with this error, because its request cannot be read.
-    Fail(Ended),
+    /// Ends the stream with this error, because its request cannot be decoded.
+    Fail(StreamEndReason),
 }
 
-/// A watch to create.
+/// The parameters of a new watch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Create {
-    /// Its id; 0: the next free one.
+pub struct WatchSpec {
+    /// The watch id, or 0 to use the next free one.
     pub id: i64,
-    /// The key, or the first of the range. Empty is the smallest key.
+    /// The key, or the start of the range. An empty key means the smallest key.
     pub key: Bytes,
-    /// As in a range: empty for one key, one zero byte for every key from the first on.
+    /// As in a range request: empty for a single key, or one zero byte for all keys from `key` on.
     pub range_end: Bytes,
-    /// The first revision of interest; 0: the next one.
+    /// The first revision to watch, or 0 for the next one.
     pub start: i64,
-    /// Leave out what was put.
+    /// Filter out put events.
     pub no_put: bool,
-    /// Leave out what was deleted.
+    /// Filter out delete events.
     pub no_delete: bool,
-    /// Say what was there before.
+    /// Include the previous value in each event.
     pub prev_kv: bool,
-    /// Whether one revision may come in several responses.
+    /// Whether one revision may be split over several responses.
     pub fragment: bool,
-    /// Whether to send progress notifications while nothing happens.
-    pub notify: bool,
+    /// Whether to send progress notifications while the watch is idle.
+    pub progress_notify: bool,
     /// The user. As in etcd, permissions are checked only when the watch begins.
-    pub asker: Asker,
+    pub caller: Account,
     /// Why authentication failed, if it did.
-    pub refused: Option<String>,
+    pub auth_error: Option<String>,
 }

@@ -1,14 +1,14 @@
-//! Responses to watch streams. All recipients of a change share it, and share the front end's encoding of it.
+//! The responses on watch streams. All recipients of a change share one copy of it, and of the frontend's encoding.
 
 use bytes::Bytes;
 use concur_kv::{KeyValue, KvError, Record, Revision};
 use std::sync::{Arc, OnceLock};
 
-/// The watch of a response that concerns none, or all of a stream's.
+/// The watch id of a response that applies to no watch, or to all watches of a stream.
 pub const NO_WATCH: i64 = -1;
 
 /// The approximate size of a response without its changes.
-const HEAD_BYTES: usize = 32;
+const HEADER_BYTES: usize = 32;
 
 /// A change of one key.
 #[derive(Debug)]
@@ -33,24 +33,24 @@ impl Change {
         self.record.revision()
     }
 
-    /// The key as it is from then on; of one that was deleted only its name.
+    /// The key-value pair after the change. For a deletion it has no value.
     pub fn key_value(&self) -> KeyValue {
         self.record.key_value()
     }
 
-    /// What was there before, if that was asked for and there was something.
+    /// The previous key-value pair, if it was requested and existed.
     pub fn previous(&self) -> Option<&KeyValue> {
         self.previous.as_ref()
     }
 
-    /// The shared encoding of the change, which the first caller makes.
+    /// Returns the shared encoding of the change, which the first caller computes.
     pub fn encoded(&self, encode: impl FnOnce(&Self) -> Bytes) -> &Bytes {
         self.encoded.get_or_init(|| encode(self))
     }
 
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(super) fn size(&self) -> usize {
-        self.record.as_ref().len() + self.previous.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len()) + HEAD_BYTES
+        self.record.as_ref().len() + self.previous.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len()) + HEADER_BYTES
     }
 }
 
@@ -63,84 +63,84 @@ pub struct Response {
     pub revision: Revision,
     /// The leader's term.
     pub term: u64,
-    /// What happened.
-    pub kind: Kind,
+    /// The content of the response.
+    pub kind: ResponseKind,
 }
 
-/// What can happen to a watch.
+/// The kinds of watch response.
 #[derive(Debug, Clone)]
-pub enum Kind {
-    /// It was created.
+pub enum ResponseKind {
+    /// The watch was created.
     Created,
-    /// It was refused.
-    NotCreated(NotCreated),
-    /// The client cancelled it.
+    /// The request to create the watch was rejected.
+    CreateFailed(CreateError),
+    /// The client cancelled the watch.
     Cancelled,
-    /// The node cancelled it, for this reason.
+    /// The node cancelled the watch for this reason.
     Aborted(String),
-    /// It is over: its next changes were compacted. This is the oldest revision that is left.
+    /// The watch ended because its next changes were compacted. This is the oldest remaining revision.
     Compacted(Revision),
-    /// Changes in their order; without any, that everything up to the revision was sent.
+    /// Changes, in order. An empty list is a progress notification: all changes up to the revision have been sent.
     Changes {
         /// The changes.
         changes: Vec<Arc<Change>>,
-        /// Whether more of the same revision follow.
+        /// Whether more fragments of the same revision follow.
         more: bool,
     },
 }
 
 impl Response {
-    /// About how many bytes it takes.
+    /// The approximate size in bytes.
     pub(super) fn size(&self) -> usize {
-        let changes = if let Kind::Changes { changes, .. } = &self.kind { &changes[..] } else { &[] };
-        HEAD_BYTES + changes.iter().map(|change| change.size()).sum::<usize>()
+        let changes = if let ResponseKind::Changes { changes, .. } = &self.kind { &changes[..] } else { &[] };
+        HEADER_BYTES + changes.iter().map(|change| change.size()).sum::<usize>()
     }
 }
 
-/// Why a watch was refused.
+/// Why a watch could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotCreated {
+pub enum CreateError {
     /// There is no such revision.
     #[error("there is no such revision")]
     NoRevision,
     /// The user may not read these keys.
     #[error("{0}")]
     Denied(KvError),
-    /// The namespace keeps no common history.
+    /// The namespace is ordered per key, so it has no global history.
     #[error("{0}")]
     NoHistory(KvError),
-    /// No key lies in the range.
+    /// The range is empty.
     #[error("mvcc: watcher range is empty")]
-    Empty,
-    /// The stream has a watch of this id.
+    EmptyRange,
+    /// The stream already has a watch with this id.
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
-    Duplicate,
+    DuplicateId,
     /// There are too many watches.
     #[error("there are too many watches")]
     TooMany,
-    /// The front end could not authenticate the user; this is its message.
+    /// The frontend could not authenticate the user; this is its error message.
     #[error("{0}")]
-    Unknown(String),
+    Unauthenticated(String),
 }
 
 /// Why the node ends a stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Ended {
+pub enum StreamEndReason {
     /// No leader has been known for too long.
     #[error("no leader is known")]
     NoLeader,
-    /// The node stops.
+    /// The node is shutting down.
     #[error("the node is stopping")]
     Stopped,
-    /// There are too many streams, or this one asks more than it reads.
-    #[error("too many requests wait")]
+    /// There are too many streams, or this one sends requests faster than it reads responses.
+    #[error("too many requests are queued")]
     TooMany,
-    /// The stream's request cannot be read. The front end chooses code and message.
-    #[error("{why}")]
-    Unread {
+    /// The stream's request cannot be decoded. The frontend chooses the code and the message.
+    #[error("{message}")]
+    InvalidRequest {
         /// The status code.
         code: i32,
         /// The message.
-        why: String,
+        message: String,
     },
 }

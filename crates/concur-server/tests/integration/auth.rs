@@ -1,8 +1,8 @@
-//! Users, tokens and certificates over a real socket: who is let in, and what the refusals say.
+//! Tests users, tokens and certificates over a real socket, including the error codes and texts.
 
 use std::time::Duration;
 
-use crate::common::{Node, Setup, users};
+use crate::common::{TestNode, TestOptions, auth_commands};
 use bytes::Bytes;
 use concur_proto::authpb;
 use concur_proto::etcdserverpb as pb;
@@ -18,17 +18,17 @@ use concur_server::handle::store::StoreLimits;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-async fn guarded(auth: AuthOptions) -> Node {
-    Node::start_with(Setup { seed: users(true), auth, ..Setup::default() }).await
+async fn start_with_auth(auth: AuthOptions) -> TestNode {
+    TestNode::start_with(TestOptions { initial_commands: auth_commands(true), auth, ..TestOptions::default() }).await
 }
 
-fn with<T>(message: T, token: &str) -> Request<T> {
+fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("token", token.parse().expect("a value"));
     request
 }
 
-async fn enter(channel: &Channel, name: &str, password: &str) -> Result<String, Status> {
+async fn login(channel: &Channel, name: &str, password: &str) -> Result<String, Status> {
     let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
     Ok(AuthClient::new(channel.clone()).authenticate(request).await?.into_inner().token)
 }
@@ -41,73 +41,76 @@ fn put(key: &str) -> pb::PutRequest {
     pb::PutRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() }
 }
 
-fn is(result: Result<impl Sized, Status>, error: EtcdError) {
-    let status = result.err().expect("a refusal");
+fn assert_error(result: Result<impl Sized, Status>, error: EtcdError) {
+    let status = result.err().expect("an error");
     assert_eq!((status.code(), status.message()), (error.code, error.text));
 }
 
 #[tokio::test]
 async fn auth_errors_have_etcds_codes_and_texts() {
-    let node = Node::start().await;
+    let node = TestNode::start().await;
     let mut auth = AuthClient::new(node.channel().await);
     let user = |name: &str| pb::AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() };
     let grant = |user: &str, role: &str| pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     let revoke = |name: &str, role: &str| pb::AuthUserRevokeRoleRequest { name: name.into(), role: role.into() };
     let role = |name: &str| pb::AuthRoleAddRequest { name: name.into() };
-    let permit = |name: &str, perm| pb::AuthRoleGrantPermissionRequest { name: name.into(), perm };
-    let on = |key: &str, end: &str, perm_type| {
+    let grant_permission = |name: &str, perm| pb::AuthRoleGrantPermissionRequest { name: name.into(), perm };
+    let permission_on = |key: &str, end: &str, perm_type| {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         Some(authpb::Permission { perm_type, key: bytes(key), range_end: bytes(end) })
     };
-    let take = |key: &str| pb::AuthRoleRevokePermissionRequest {
+    let revoke_permission = |key: &str| pb::AuthRoleRevokePermissionRequest {
         role: "r".into(),
         key: Bytes::copy_from_slice(key.as_bytes()),
         range_end: Bytes::new(),
     };
-    is(auth.authenticate(pb::AuthenticateRequest::default()).await, errors::AUTH_NOT_ENABLED);
-    is(auth.auth_enable(pb::AuthEnableRequest {}).await, errors::ROOT_USER_NOT_EXIST);
-    is(auth.user_add(user("")).await, errors::USER_EMPTY);
+    assert_error(auth.authenticate(pb::AuthenticateRequest::default()).await, errors::AUTH_NOT_ENABLED);
+    assert_error(auth.auth_enable(pb::AuthEnableRequest {}).await, errors::ROOT_USER_NOT_EXIST);
+    assert_error(auth.user_add(user("")).await, errors::USER_EMPTY);
     auth.user_add(user("root")).await.expect("a user");
-    is(auth.user_add(user("root")).await, errors::USER_EXISTS);
-    is(auth.auth_enable(pb::AuthEnableRequest {}).await, errors::ROOT_ROLE_NOT_EXIST);
-    is(auth.user_get(pb::AuthUserGetRequest { name: "nobody".into() }).await, errors::USER_NOT_FOUND);
-    is(auth.user_grant_role(grant("root", "r")).await, errors::ROLE_NOT_FOUND);
-    is(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() }).await, errors::ROLE_NOT_FOUND);
-    is(auth.role_add(role("")).await, errors::ROLE_EMPTY);
+    assert_error(auth.user_add(user("root")).await, errors::USER_EXISTS);
+    assert_error(auth.auth_enable(pb::AuthEnableRequest {}).await, errors::ROOT_ROLE_NOT_EXIST);
+    assert_error(auth.user_get(pb::AuthUserGetRequest { name: "nobody".into() }).await, errors::USER_NOT_FOUND);
+    assert_error(auth.user_grant_role(grant("root", "r")).await, errors::ROLE_NOT_FOUND);
+    assert_error(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() }).await, errors::ROLE_NOT_FOUND);
+    assert_error(auth.role_add(role("")).await, errors::ROLE_EMPTY);
     auth.role_add(role("r")).await.expect("a role");
-    is(auth.role_add(role("r")).await, errors::ROLE_EXISTS);
-    is(auth.role_grant_permission(permit("r", None)).await, errors::PERMISSION_NOT_GIVEN);
-    is(auth.role_grant_permission(permit("r", on("b", "a", 0))).await, errors::INVALID_AUTH_MANAGEMENT);
-    is(auth.role_grant_permission(permit("r", on("a", "b", 9))).await, errors::INVALID_AUTH_MANAGEMENT);
-    is(auth.role_revoke_permission(take("k")).await, errors::PERMISSION_NOT_GRANTED);
-    is(auth.user_revoke_role(revoke("root", "r")).await, errors::ROLE_NOT_GRANTED);
+    assert_error(auth.role_add(role("r")).await, errors::ROLE_EXISTS);
+    assert_error(auth.role_grant_permission(grant_permission("r", None)).await, errors::PERMISSION_NOT_GIVEN);
+    assert_error(auth.role_grant_permission(grant_permission("r", permission_on("b", "a", 0))).await, errors::INVALID_AUTH_MANAGEMENT);
+    assert_error(auth.role_grant_permission(grant_permission("r", permission_on("a", "b", 9))).await, errors::INVALID_AUTH_MANAGEMENT);
+    assert_error(auth.role_revoke_permission(revoke_permission("k")).await, errors::PERMISSION_NOT_GRANTED);
+    assert_error(auth.user_revoke_role(revoke("root", "r")).await, errors::ROLE_NOT_GRANTED);
     auth.user_grant_role(grant("root", "root")).await.expect("a grant");
     let options = Some(authpb::UserAddOptions { no_password: true });
     auth.user_add(pb::AuthUserAddRequest { options, ..user("card") }).await.expect("a user");
     auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is on");
-    is(enter(&node.channel().await, "root", "wrong").await, errors::AUTH_FAILED);
-    is(enter(&node.channel().await, "nobody", "secret").await, errors::AUTH_FAILED);
-    let card = enter(&node.channel().await, "card", "secret").await.expect_err("a refusal");
+    assert_error(login(&node.channel().await, "root", "wrong").await, errors::AUTH_FAILED);
+    assert_error(login(&node.channel().await, "nobody", "secret").await, errors::AUTH_FAILED);
+    let passwordless = login(&node.channel().await, "card", "secret").await.expect_err("a refusal");
     let text = "auth: authentication failed, password was given for no password user";
-    assert_eq!((card.code(), card.message()), (Code::Unknown, text));
-    let root = enter(&node.channel().await, "root", "secret").await.expect("a token");
-    is(auth.user_delete(with(pb::AuthUserDeleteRequest { name: "root".into() }, &root)).await, errors::INVALID_AUTH_MANAGEMENT);
-    is(auth.user_revoke_role(with(revoke("root", "root"), &root)).await, errors::INVALID_AUTH_MANAGEMENT);
+    assert_eq!((passwordless.code(), passwordless.message()), (Code::Unknown, text));
+    let root = login(&node.channel().await, "root", "secret").await.expect("a token");
+    assert_error(
+        auth.user_delete(with_token(pb::AuthUserDeleteRequest { name: "root".into() }, &root)).await,
+        errors::INVALID_AUTH_MANAGEMENT,
+    );
+    assert_error(auth.user_revoke_role(with_token(revoke("root", "root"), &root)).await, errors::INVALID_AUTH_MANAGEMENT);
     let mut kv = KvClient::new(node.channel().await);
-    is(kv.range(range()).await, errors::USER_EMPTY);
-    is(kv.range(with(range(), "abc.1")).await, errors::INVALID_AUTH_TOKEN);
-    is(kv.range(with(range(), "abc")).await, errors::INVALID_AUTH_TOKEN);
-    auth.user_add(with(user("alice"), &root)).await.expect("a user");
-    let alice = enter(&node.channel().await, "alice", "secret").await.expect("a token");
-    is(kv.range(with(range(), &alice)).await, errors::PERMISSION_DENIED);
-    kv.range(with(range(), &root)).await.expect("root reads");
+    assert_error(kv.range(range()).await, errors::USER_EMPTY);
+    assert_error(kv.range(with_token(range(), "abc.1")).await, errors::INVALID_AUTH_TOKEN);
+    assert_error(kv.range(with_token(range(), "abc")).await, errors::INVALID_AUTH_TOKEN);
+    auth.user_add(with_token(user("alice"), &root)).await.expect("a user");
+    let alice = login(&node.channel().await, "alice", "secret").await.expect("a token");
+    assert_error(kv.range(with_token(range(), &alice)).await, errors::PERMISSION_DENIED);
+    kv.range(with_token(range(), &root)).await.expect("root reads");
     let status = auth.auth_status(pb::AuthStatusRequest {}).await.expect("a status").into_inner();
     assert!(status.enabled && status.auth_revision == 6, "{status:?}");
 }
 
 #[tokio::test]
-async fn users_and_roles_are_shown_as_they_were_made() {
-    let node = Node::start_with(Setup { seed: users(false), ..Setup::default() }).await;
+async fn users_and_roles_are_listed_as_created() {
+    let node = TestNode::start_with(TestOptions { initial_commands: auth_commands(false), ..TestOptions::default() }).await;
     let mut auth = AuthClient::new(node.channel().await);
     let all = auth.user_list(pb::AuthUserListRequest {}).await.expect("users").into_inner();
     assert_eq!(all.users, ["guest", "reader", "root", "writer"]);
@@ -122,59 +125,60 @@ async fn users_and_roles_are_shown_as_they_were_made() {
 }
 
 #[tokio::test]
-async fn token_ends_on_user_deletion_password_change_and_expiry() {
-    let node = guarded(AuthOptions::default()).await;
+async fn token_is_invalidated_by_user_deletion_password_change_and_expiry() {
+    let node = start_with_auth(AuthOptions::default()).await;
     let channel = node.channel().await;
     let (mut kv, mut auth) = (KvClient::new(channel.clone()), AuthClient::new(channel.clone()));
-    let root = enter(&channel, "root", "secret").await.expect("a token");
-    let reader = enter(&channel, "reader", "secret").await.expect("a token");
-    let (letters, number) = reader.split_once('.').expect("letters and a number");
-    assert!(letters.len() == 16 && number.parse::<u64>().is_ok(), "{reader}");
-    kv.range(with(range(), &reader)).await.expect("a range");
+    let root = login(&channel, "root", "secret").await.expect("a token");
+    let reader = login(&channel, "reader", "secret").await.expect("a token");
+    let (prefix, number) = reader.split_once('.').expect("a prefix and a number");
+    assert!(prefix.len() == 16 && number.parse::<u64>().is_ok(), "{reader}");
+    kv.range(with_token(range(), &reader)).await.expect("a range");
     let password = |name: &str| pb::AuthUserChangePasswordRequest { name: name.into(), password: "new".into(), ..Default::default() };
-    auth.user_change_password(with(password("writer"), &root)).await.expect("a change");
-    kv.range(with(range(), &reader)).await.expect("another's password leaves it");
-    auth.user_change_password(with(password("reader"), &root)).await.expect("a change");
-    is(kv.range(with(range(), &reader)).await, errors::INVALID_AUTH_TOKEN);
-    is(enter(&channel, "reader", "secret").await, errors::AUTH_FAILED);
-    let reader = enter(&channel, "reader", "new").await.expect("a token");
-    kv.range(with(range(), &reader)).await.expect("a range");
-    auth.user_delete(with(pb::AuthUserDeleteRequest { name: "reader".into() }, &root)).await.expect("a change");
-    is(kv.range(with(range(), &reader)).await, errors::INVALID_AUTH_TOKEN);
-    auth.auth_disable(with(pb::AuthDisableRequest {}, &root)).await.expect("auth is off");
-    kv.range(with(range(), &root)).await.expect("nobody asks who");
+    auth.user_change_password(with_token(password("writer"), &root)).await.expect("a change");
+    kv.range(with_token(range(), &reader)).await.expect("another user's password change keeps the token valid");
+    auth.user_change_password(with_token(password("reader"), &root)).await.expect("a change");
+    assert_error(kv.range(with_token(range(), &reader)).await, errors::INVALID_AUTH_TOKEN);
+    assert_error(login(&channel, "reader", "secret").await, errors::AUTH_FAILED);
+    let reader = login(&channel, "reader", "new").await.expect("a token");
+    kv.range(with_token(range(), &reader)).await.expect("a range");
+    auth.user_delete(with_token(pb::AuthUserDeleteRequest { name: "reader".into() }, &root)).await.expect("a change");
+    assert_error(kv.range(with_token(range(), &reader)).await, errors::INVALID_AUTH_TOKEN);
+    auth.auth_disable(with_token(pb::AuthDisableRequest {}, &root)).await.expect("auth is off");
+    kv.range(with_token(range(), &root)).await.expect("tokens are ignored while auth is disabled");
     auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is on");
-    is(kv.range(with(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
+    assert_error(kv.range(with_token(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
     let handle = StoreLimits { token_ttl: Duration::ZERO, ..StoreLimits::default() };
-    let brief = Node::start_with(Setup { seed: users(true), handle, ..Setup::default() }).await;
-    let root = enter(&brief.channel().await, "root", "secret").await.expect("a token");
-    is(KvClient::new(brief.channel().await).range(with(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
+    let short_ttl_node =
+        TestNode::start_with(TestOptions { initial_commands: auth_commands(true), handle, ..TestOptions::default() }).await;
+    let root = login(&short_ttl_node.channel().await, "root", "secret").await.expect("a token");
+    assert_error(KvClient::new(short_ttl_node.channel().await).range(with_token(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
 }
 
 #[tokio::test]
 async fn jwt_is_valid_until_users_or_roles_change() {
     let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/keys");
     let auth_token = format!("jwt,sign-method=ES256,pub-key={keys}/ec.pub.pem,priv-key={keys}/ec.pem,ttl=1h");
-    let node = guarded(AuthOptions { auth_token, ..AuthOptions::default() }).await;
+    let node = start_with_auth(AuthOptions { auth_token, ..AuthOptions::default() }).await;
     let channel = node.channel().await;
     let (mut kv, mut auth) = (KvClient::new(channel.clone()), AuthClient::new(channel.clone()));
-    let reader = enter(&channel, "reader", "secret").await.expect("a token");
-    let root = enter(&channel, "root", "secret").await.expect("a token");
+    let reader = login(&channel, "reader", "secret").await.expect("a token");
+    let root = login(&channel, "root", "secret").await.expect("a token");
     assert_eq!(reader.split('.').count(), 3);
-    kv.range(with(range(), &reader)).await.expect("a range");
-    is(kv.put(with(put("k"), &reader)).await, errors::PERMISSION_DENIED);
-    is(kv.range(with(range(), &format!("{reader}x"))).await, errors::INVALID_AUTH_TOKEN);
-    auth.role_add(with(pb::AuthRoleAddRequest { name: "more".into() }, &root)).await.expect("a change");
-    is(kv.range(with(range(), &reader)).await, errors::AUTH_OLD_REVISION);
-    is(kv.put(with(put("k"), &root)).await, errors::AUTH_OLD_REVISION);
-    let reader = enter(&channel, "reader", "secret").await.expect("a token");
-    kv.range(with(range(), &reader)).await.expect("a range");
+    kv.range(with_token(range(), &reader)).await.expect("a range");
+    assert_error(kv.put(with_token(put("k"), &reader)).await, errors::PERMISSION_DENIED);
+    assert_error(kv.range(with_token(range(), &format!("{reader}x"))).await, errors::INVALID_AUTH_TOKEN);
+    auth.role_add(with_token(pb::AuthRoleAddRequest { name: "more".into() }, &root)).await.expect("a change");
+    assert_error(kv.range(with_token(range(), &reader)).await, errors::AUTH_OLD_REVISION);
+    assert_error(kv.put(with_token(put("k"), &root)).await, errors::AUTH_OLD_REVISION);
+    let reader = login(&channel, "reader", "secret").await.expect("a token");
+    kv.range(with_token(range(), &reader)).await.expect("a range");
 }
 
 #[tokio::test]
-async fn a_certificate_names_the_user_of_a_request_without_a_token() {
-    let node = guarded(AuthOptions::default()).await;
-    let from = |name: &str, gateway: bool| {
+async fn certificate_identifies_the_user_without_a_token() {
+    let node = start_with_auth(AuthOptions::default()).await;
+    let with_certificate = |name: &str, gateway: bool| {
         let mut request = Request::new(range());
         request.extensions_mut().insert(ClientName(name.into()));
         if gateway {
@@ -182,36 +186,36 @@ async fn a_certificate_names_the_user_of_a_request_without_a_token() {
         }
         request
     };
-    node.etcd.range(from("reader", false)).await.expect("a range");
-    is(node.etcd.range(from("writer", false)).await, errors::PERMISSION_DENIED);
+    node.etcd.range(with_certificate("reader", false)).await.expect("a range");
+    assert_error(node.etcd.range(with_certificate("writer", false)).await, errors::PERMISSION_DENIED);
     // The check of `etcdctl endpoint health` passes even if the certificate has no name, or one that the store does not know.
     for name in ["", "stranger"] {
-        is(node.etcd.range(from(name, false)).await, errors::PERMISSION_DENIED);
+        assert_error(node.etcd.range(with_certificate(name, false)).await, errors::PERMISSION_DENIED);
         let mut alarms = Request::new(pb::AlarmRequest::default());
         alarms.extensions_mut().insert(ClientName(name.into()));
         node.etcd.alarm(alarms).await.expect("the alarms");
     }
-    is(node.etcd.range(from("reader", true)).await, errors::USER_EMPTY);
-    let guest = enter(&node.channel().await, "guest", "secret").await.expect("a token");
-    let mut both = from("reader", false);
+    assert_error(node.etcd.range(with_certificate("reader", true)).await, errors::USER_EMPTY);
+    let guest = login(&node.channel().await, "guest", "secret").await.expect("a token");
+    let mut both = with_certificate("reader", false);
     both.metadata_mut().insert("token", guest.parse().expect("a value"));
-    is(node.etcd.range(both).await, errors::PERMISSION_DENIED);
+    assert_error(node.etcd.range(both).await, errors::PERMISSION_DENIED);
 }
 
 #[tokio::test]
 async fn keep_alive_renews_the_leases_before_a_denied_one() {
-    let node = guarded(AuthOptions::default()).await;
+    let node = start_with_auth(AuthOptions::default()).await;
     let channel = node.channel().await;
     let (mut kv, mut lease) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));
-    let root = enter(&channel, "root", "secret").await.expect("a token");
-    let writer = enter(&channel, "writer", "secret").await.expect("a token");
+    let root = login(&channel, "root", "secret").await.expect("a token");
+    let writer = login(&channel, "writer", "secret").await.expect("a token");
     for (id, key) in [(7, "k"), (8, "other")] {
-        lease.lease_grant(with(pb::LeaseGrantRequest { ttl: 60, id }, &root)).await.expect("a lease");
-        kv.put(with(pb::PutRequest { lease: id, ..put(key) }, &root)).await.expect("a put");
+        lease.lease_grant(with_token(pb::LeaseGrantRequest { ttl: 60, id }, &root)).await.expect("a lease");
+        kv.put(with_token(pb::PutRequest { lease: id, ..put(key) }, &root)).await.expect("a put");
     }
-    let asked = tokio_stream::iter([7, 8, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut answers = lease.lease_keep_alive(with(asked, &writer)).await.expect("a stream").into_inner();
-    let first = answers.message().await.expect("an answer").expect("an answer");
+    let requests = tokio_stream::iter([7, 8, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
+    let mut responses = lease.lease_keep_alive(with_token(requests, &writer)).await.expect("a stream").into_inner();
+    let first = responses.message().await.expect("a response").expect("a response");
     assert_eq!((first.id, first.ttl), (7, 60));
-    is(answers.message().await, errors::PERMISSION_DENIED);
+    assert_error(responses.message().await, errors::PERMISSION_DENIED);
 }

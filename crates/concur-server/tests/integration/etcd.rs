@@ -1,6 +1,6 @@
-//! etcd's API over a real socket: what clients see of revisions, transactions, leases, errors.
+//! Tests etcd's API over a real socket: revisions, transactions, leases and errors.
 
-use crate::common::{IDENTITY, Node, Setup};
+use crate::common::{IDENTITY, TestNode, TestOptions};
 use bytes::Bytes;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -33,36 +33,36 @@ fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-fn seen(result: Result<impl Sized, Status>) -> (Code, String) {
-    let status = result.err().expect("a refusal");
+fn error_of(result: Result<impl Sized, Status>) -> (Code, String) {
+    let status = result.err().expect("an error");
     (status.code(), status.message().to_owned())
 }
 
 #[tokio::test]
-async fn writes_take_the_next_revision_and_reads_see_them() {
-    let node = Node::start().await;
+async fn writes_increment_the_revision_and_are_readable() {
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let first = kv.put(put("a", "1")).await.expect("a put").into_inner();
     let header = first.header.expect("a header");
     assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (IDENTITY.cluster, IDENTITY.member, 2, 1));
     let second = kv.put(pb::PutRequest { prev_kv: true, ..put("a", "2") }).await.expect("a put").into_inner();
-    assert_eq!(&second.prev_kv.expect("what was there").value[..], b"1");
+    assert_eq!(&second.prev_kv.expect("the previous value").value[..], b"1");
     kv.put(put("b", "3")).await.expect("a put");
     let all = kv.range(range("a", "\0")).await.expect("a range").into_inner();
-    let shown: Vec<_> = all.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..], kv.version, kv.mod_revision)).collect();
-    assert_eq!(shown, [(&b"a"[..], &b"2"[..], 2, 3), (&b"b"[..], &b"3"[..], 1, 4)]);
+    let summary: Vec<_> = all.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..], kv.version, kv.mod_revision)).collect();
+    assert_eq!(summary, [(&b"a"[..], &b"2"[..], 2, 3), (&b"b"[..], &b"3"[..], 1, 4)]);
     let before = kv.range(pb::RangeRequest { revision: 2, ..range("a", "") }).await.expect("a range").into_inner();
     assert_eq!((before.header.expect("a header").revision, &before.kvs[0].value[..]), (4, &b"1"[..]));
-    let gone = kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("c"), prev_kv: true }).await;
-    let gone = gone.expect("a delete").into_inner();
-    assert_eq!((gone.deleted, gone.prev_kvs.len(), gone.header.expect("a header").revision), (2, 2, 5));
+    let deleted = kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("c"), prev_kv: true }).await;
+    let deleted = deleted.expect("a delete").into_inner();
+    assert_eq!((deleted.deleted, deleted.prev_kvs.len(), deleted.header.expect("a header").revision), (2, 2, 5));
     let nothing = kv.delete_range(pb::DeleteRangeRequest { key: bytes("a"), ..Default::default() }).await.expect("a delete").into_inner();
     assert_eq!((nothing.deleted, nothing.header.expect("a header").revision), (0, 5));
 }
 
 #[tokio::test]
 async fn txn_takes_the_branch_that_its_compares_choose() {
-    let node = Node::start().await;
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let txn = pb::TxnRequest {
         compare: vec![pb::Compare {
@@ -86,65 +86,65 @@ async fn txn_takes_the_branch_that_its_compares_choose() {
 }
 
 #[tokio::test]
-async fn a_transaction_has_as_many_operations_as_are_configured() {
+async fn txn_operation_limit_is_configurable() {
     let etcd = EtcdLimits { txn_ops_max: 1024, ..EtcdLimits::default() };
-    let node = Node::start_with(Setup { etcd, ..Setup::default() }).await;
+    let node = TestNode::start_with(TestOptions { etcd, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     let puts = |count: usize| (0..count).map(|n| op(Op::RequestPut(put(&format!("{n:04}"), "v")))).collect::<Vec<_>>();
     let txn = |success: Vec<pb::RequestOp>| pb::TxnRequest { success, ..Default::default() };
-    let done = kv.txn(txn(puts(500))).await.expect("a transaction").into_inner();
-    assert_eq!((done.responses.len(), done.header.expect("a header").revision), (500, 2));
-    assert!(done.responses.iter().all(|one| matches!(one.response, Some(pb::response_op::Response::ResponsePut(_)))));
+    let response = kv.txn(txn(puts(500))).await.expect("a transaction").into_inner();
+    assert_eq!((response.responses.len(), response.header.expect("a header").revision), (500, 2));
+    assert!(response.responses.iter().all(|one| matches!(one.response, Some(pb::response_op::Response::ResponsePut(_)))));
     let reads = (0..300).map(|n| op(Op::RequestRange(range(&format!("{n:04}"), "")))).collect();
     assert_eq!(kv.txn(txn(reads)).await.expect("a transaction").into_inner().responses.len(), 300);
-    let twice = [puts(200), puts(1)].concat();
-    let refused = "etcdserver: duplicate key given in txn request".to_owned();
-    assert_eq!(seen(kv.txn(txn(twice)).await), (Code::InvalidArgument, refused));
-    let refused = "etcdserver: too many operations in txn request".to_owned();
-    assert_eq!(seen(kv.txn(txn(puts(1025))).await), (Code::InvalidArgument, refused));
+    let duplicates = [puts(200), puts(1)].concat();
+    let message = "etcdserver: duplicate key given in txn request".to_owned();
+    assert_eq!(error_of(kv.txn(txn(duplicates)).await), (Code::InvalidArgument, message));
+    let message = "etcdserver: too many operations in txn request".to_owned();
+    assert_eq!(error_of(kv.txn(txn(puts(1025))).await), (Code::InvalidArgument, message));
 }
 
 #[tokio::test]
 async fn compare_treats_unknown_enum_values_as_etcd_does() {
-    let node = Node::start().await;
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     kv.put(put("there", "1")).await.expect("a put");
-    let mut holds = async |key: &str, target: i32, result: i32| {
+    let mut succeeds = async |key: &str, target: i32, result: i32| {
         let compare = pb::Compare { key: bytes(key), target, result, ..Default::default() };
         kv.txn(pb::TxnRequest { compare: vec![compare], ..Default::default() }).await.expect("a transaction").into_inner().succeeded
     };
     let value = CompareTarget::Value as i32;
     for (result, expected) in [(0, true), (1, false), (2, false), (3, false), (9, true)] {
-        assert_eq!((holds("there", 9, result).await, holds("none", -1, result).await), (expected, expected), "result {result}");
+        assert_eq!((succeeds("there", 9, result).await, succeeds("none", -1, result).await), (expected, expected), "result {result}");
     }
-    assert_eq!((holds("there", value, 9).await, holds("none", value, 9).await, holds("none", 0, -1).await), (true, false, true));
+    assert_eq!((succeeds("there", value, 9).await, succeeds("none", value, 9).await, succeeds("none", 0, -1).await), (true, false, true));
 }
 
 #[tokio::test]
 async fn request_with_two_errors_gets_the_one_that_etcd_finds_first() {
-    let node = Node::start().await;
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let nothing = pb::RequestOp { request: None };
     let unsorted = op(Op::RequestRange(pb::RangeRequest { sort_order: 9, ..range("", "") }));
     let txn = |success: Vec<pb::RequestOp>| pb::TxnRequest { success, ..Default::default() };
     let invalid = Code::InvalidArgument;
-    assert_eq!(seen(kv.txn(txn(vec![nothing.clone(); 129])).await), (invalid, "etcdserver: too many operations in txn request".into()));
-    assert_eq!(seen(kv.txn(txn(vec![nothing.clone()])).await), (invalid, "etcdserver: key not found".into()));
-    assert_eq!(seen(kv.txn(txn(vec![unsorted, nothing.clone()])).await), (invalid, "etcdserver: key is not provided".into()));
+    assert_eq!(error_of(kv.txn(txn(vec![nothing.clone(); 129])).await), (invalid, "etcdserver: too many operations in txn request".into()));
+    assert_eq!(error_of(kv.txn(txn(vec![nothing.clone()])).await), (invalid, "etcdserver: key not found".into()));
+    assert_eq!(error_of(kv.txn(txn(vec![unsorted, nothing.clone()])).await), (invalid, "etcdserver: key is not provided".into()));
     let unkeyed = pb::TxnRequest { compare: vec![pb::Compare::default()], success: vec![nothing], ..Default::default() };
-    assert_eq!(seen(kv.txn(unkeyed).await), (invalid, "etcdserver: key is not provided".into()));
+    assert_eq!(error_of(kv.txn(unkeyed).await), (invalid, "etcdserver: key is not provided".into()));
     let unsorted = pb::RangeRequest { sort_target: 9, ..range("a", "") };
-    assert_eq!(seen(kv.range(unsorted.clone()).await), (invalid, "etcdserver: invalid sort option".into()));
-    assert_eq!(seen(kv.range_stream(unsorted).await), (invalid, "etcdserver: invalid sort option".into()));
+    assert_eq!(error_of(kv.range(unsorted.clone()).await), (invalid, "etcdserver: invalid sort option".into()));
+    assert_eq!(error_of(kv.range_stream(unsorted).await), (invalid, "etcdserver: invalid sort option".into()));
     let sorted = pb::RangeRequest { sort_order: 2, min_mod_revision: 1, ..range("a", "") };
-    assert_eq!(seen(kv.range_stream(sorted).await), (Code::Unimplemented, "RangeStream does not support custom sort orders".into()));
+    assert_eq!(error_of(kv.range_stream(sorted).await), (Code::Unimplemented, "RangeStream does not support custom sort orders".into()));
     let filtered = pb::RangeRequest { min_mod_revision: 1, ..range("a", "") };
-    assert_eq!(seen(kv.range_stream(filtered).await), (Code::Unimplemented, "RangeStream does not support revision filters".into()));
+    assert_eq!(error_of(kv.range_stream(filtered).await), (Code::Unimplemented, "RangeStream does not support revision filters".into()));
 }
 
 #[tokio::test]
-async fn refusals_have_the_codes_and_texts_that_clients_compare() {
-    let node = Node::start().await;
+async fn errors_have_etcds_codes_and_texts() {
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut lease = LeaseClient::new(node.channel().await);
     for n in 0..4 {
@@ -155,53 +155,53 @@ async fn refusals_have_the_codes_and_texts_that_clients_compare() {
     let many = (0..129).map(|n| op(Op::RequestPut(put(&n.to_string(), "")))).collect();
     let txn = |success| pb::TxnRequest { success, ..Default::default() };
     let invalid = |text: &str| (Code::InvalidArgument, format!("etcdserver: {text}"));
-    assert_eq!(seen(kv.range(range("", "")).await), invalid("key is not provided"));
-    assert_eq!(seen(kv.put(put("", "")).await), invalid("key is not provided"));
-    assert_eq!(seen(kv.put(pb::PutRequest { ignore_value: true, ..put("none", "") }).await), invalid("key not found"));
-    assert_eq!(seen(kv.put(pb::PutRequest { ignore_value: true, ..put("k", "v") }).await), invalid("value is provided"));
-    assert_eq!(seen(kv.put(pb::PutRequest { ignore_lease: true, lease: 1, ..put("k", "v") }).await), invalid("lease is provided"));
-    assert_eq!(seen(kv.txn(txn(doubled)).await), invalid("duplicate key given in txn request"));
-    assert_eq!(seen(kv.txn(txn(many)).await), invalid("too many operations in txn request"));
-    assert_eq!(seen(kv.txn(txn(vec![pb::RequestOp::default()])).await), invalid("key not found"));
-    assert_eq!(seen(kv.put(put("k", &"v".repeat(3 << 19))).await), invalid("request is too large"));
-    let outside = |text: &str| (Code::OutOfRange, format!("etcdserver: {text}"));
-    let compacted = outside("mvcc: required revision has been compacted");
-    assert_eq!(seen(kv.range(pb::RangeRequest { revision: 3, ..range("k", "") }).await), compacted);
-    assert_eq!(seen(kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await), compacted);
-    let future = outside("mvcc: required revision is a future revision");
-    assert_eq!(seen(kv.range(pb::RangeRequest { revision: 99, ..range("k", "") }).await), future);
+    assert_eq!(error_of(kv.range(range("", "")).await), invalid("key is not provided"));
+    assert_eq!(error_of(kv.put(put("", "")).await), invalid("key is not provided"));
+    assert_eq!(error_of(kv.put(pb::PutRequest { ignore_value: true, ..put("none", "") }).await), invalid("key not found"));
+    assert_eq!(error_of(kv.put(pb::PutRequest { ignore_value: true, ..put("k", "v") }).await), invalid("value is provided"));
+    assert_eq!(error_of(kv.put(pb::PutRequest { ignore_lease: true, lease: 1, ..put("k", "v") }).await), invalid("lease is provided"));
+    assert_eq!(error_of(kv.txn(txn(doubled)).await), invalid("duplicate key given in txn request"));
+    assert_eq!(error_of(kv.txn(txn(many)).await), invalid("too many operations in txn request"));
+    assert_eq!(error_of(kv.txn(txn(vec![pb::RequestOp::default()])).await), invalid("key not found"));
+    assert_eq!(error_of(kv.put(put("k", &"v".repeat(3 << 19))).await), invalid("request is too large"));
+    let out_of_range = |text: &str| (Code::OutOfRange, format!("etcdserver: {text}"));
+    let compacted = out_of_range("mvcc: required revision has been compacted");
+    assert_eq!(error_of(kv.range(pb::RangeRequest { revision: 3, ..range("k", "") }).await), compacted);
+    assert_eq!(error_of(kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await), compacted);
+    let future = out_of_range("mvcc: required revision is a future revision");
+    assert_eq!(error_of(kv.range(pb::RangeRequest { revision: 99, ..range("k", "") }).await), future);
     let no_lease = (Code::NotFound, "etcdserver: requested lease not found".to_owned());
-    assert_eq!(seen(kv.put(pb::PutRequest { lease: 77, ..put("k", "v") }).await), no_lease);
-    assert_eq!(seen(lease.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await), no_lease);
+    assert_eq!(error_of(kv.put(pb::PutRequest { lease: 77, ..put("k", "v") }).await), no_lease);
+    assert_eq!(error_of(lease.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await), no_lease);
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await.expect("a lease");
     let exists = (Code::FailedPrecondition, "etcdserver: lease already exists".to_owned());
-    assert_eq!(seen(lease.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await), exists);
-    let too_long = outside("too large lease TTL");
-    assert_eq!(seen(lease.lease_grant(pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 8 }).await), too_long);
+    assert_eq!(error_of(lease.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await), exists);
+    let too_long = out_of_range("too large lease TTL");
+    assert_eq!(error_of(lease.lease_grant(pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 8 }).await), too_long);
 }
 
 #[tokio::test]
-async fn a_lease_lives_while_it_is_kept_alive_and_takes_its_keys_along() {
-    let node = Node::start().await;
+async fn lease_is_renewed_and_revocation_deletes_its_keys() {
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut lease = LeaseClient::new(node.channel().await);
     let granted = lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.expect("a lease").into_inner();
     assert!(granted.id > 0);
     assert_eq!(granted.ttl, 60);
-    let least = lease.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 9 }).await.expect("a lease").into_inner();
-    assert_eq!(least.ttl, EtcdLimits::default().lease_ttl_s_min);
+    let minimum = lease.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 9 }).await.expect("a lease").into_inner();
+    assert_eq!(minimum.ttl, EtcdLimits::default().lease_ttl_s_min);
     kv.put(pb::PutRequest { lease: granted.id, ..put("held", "v") }).await.expect("a put");
-    let asked = tokio_stream::iter([granted.id, 12345].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut answers = lease.lease_keep_alive(asked).await.expect("a stream").into_inner();
+    let requests = tokio_stream::iter([granted.id, 12345].map(|id| pb::LeaseKeepAliveRequest { id }));
+    let mut responses = lease.lease_keep_alive(requests).await.expect("a stream").into_inner();
     let mut ttls = Vec::new();
-    while let Some(answer) = answers.message().await.expect("an answer") {
-        ttls.push((answer.id, answer.ttl));
+    while let Some(response) = responses.message().await.expect("a response") {
+        ttls.push((response.id, response.ttl));
     }
     assert_eq!(ttls, [(granted.id, 60), (12345, 0)], "an unknown lease has no time to live");
-    let held = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: granted.id, keys: true }).await.expect("a lease").into_inner();
-    assert!((58..=60).contains(&held.ttl), "{held:?}");
-    assert_eq!((held.granted_ttl, &held.keys[0][..]), (60, &b"held"[..]));
-    let unknown = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 4, keys: false }).await.expect("an answer").into_inner();
+    let info = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: granted.id, keys: true }).await.expect("a lease").into_inner();
+    assert!((58..=60).contains(&info.ttl), "{info:?}");
+    assert_eq!((info.granted_ttl, &info.keys[0][..]), (60, &b"held"[..]));
+    let unknown = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 4, keys: false }).await.expect("a response").into_inner();
     assert_eq!(unknown.ttl, -1);
     let all = lease.lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases").into_inner();
     assert_eq!(all.leases.len(), 2);
@@ -210,9 +210,9 @@ async fn a_lease_lives_while_it_is_kept_alive_and_takes_its_keys_along() {
 }
 
 #[tokio::test]
-async fn a_streamed_range_is_the_range_in_chunks_at_one_revision() {
+async fn streamed_range_equals_the_plain_range() {
     let limits = EtcdLimits { range_chunk_bytes: 4 << 10, ..EtcdLimits::default() };
-    let node = Node::start_with(Setup { etcd: limits, ..Setup::default() }).await;
+    let node = TestNode::start_with(TestOptions { etcd: limits, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     for n in 0..500 {
         kv.put(put(&format!("k{n:04}"), &"v".repeat(n % 200))).await.expect("a put");
@@ -234,41 +234,42 @@ async fn a_streamed_range_is_the_range_in_chunks_at_one_revision() {
         assert_eq!(last, Some((501, whole.more, whole.count)), "{limit}");
     }
     let sorted = pb::RangeRequest { sort_order: 2, ..range("k", "l") };
-    assert_eq!(seen(kv.range_stream(sorted).await).0, Code::Unimplemented);
+    assert_eq!(error_of(kv.range_stream(sorted).await).0, Code::Unimplemented);
 }
 
 #[tokio::test]
-async fn require_leader_calls_are_refused_without_a_leader() {
-    let node = Node::start().await;
+async fn require_leader_calls_are_rejected_without_a_leader() {
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut health = HealthClient::new(node.channel().await);
     let check = HealthCheckRequest { service: String::new() };
     assert_eq!(health.check(check.clone()).await.expect("health").into_inner().status, 1);
-    node.pulse.set_leader(0, 2);
+    node.serving_state.set_leader(0, 2);
     let mut request = Request::new(range("a", ""));
     request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
-    assert_eq!(seen(kv.range(request).await), (Code::Unavailable, "etcdserver: no leader".to_owned()));
+    assert_eq!(error_of(kv.range(request).await), (Code::Unavailable, "etcdserver: no leader".to_owned()));
     kv.range(pb::RangeRequest { serializable: true, ..range("a", "") }).await.expect("a range");
     assert_eq!(health.check(check).await.expect("health").into_inner().status, 2);
 }
 
 #[tokio::test]
 async fn calls_wait_while_a_node_starts() {
-    let node = Node::start().await;
-    node.pulse.hold_clients();
-    node.pulse.set_leader(0, 2);
+    let node = TestNode::start().await;
+    node.serving_state.hold_clients();
+    node.serving_state.set_leader(0, 2);
     let mut health = HealthClient::new(node.channel().await);
     let mut kv = KvClient::new(node.channel().await);
     let mut request = Request::new(range("a", ""));
     request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
-    let begins = async {
-        // By then the calls have come.
-        crate::common::get(&node, "/livez").await;
-        node.pulse.set_leader(crate::common::IDENTITY.member, 3);
-        node.pulse.serve_clients();
+    let finish_startup = async {
+        // After this round trip, the other calls have arrived.
+        crate::common::http_get(&node, "/livez").await;
+        node.serving_state.set_leader(crate::common::IDENTITY.member, 3);
+        node.serving_state.serve_clients();
     };
     let check = health.check(HealthCheckRequest { service: String::new() });
-    let ((code, page), health, range, ()) = tokio::join!(crate::common::get(&node, "/health"), check, kv.range(request), begins);
+    let ((code, page), health, range, ()) =
+        tokio::join!(crate::common::http_get(&node, "/health"), check, kv.range(request), finish_startup);
     assert_eq!((code, page.contains("true")), (200, true), "{page}");
     assert_eq!(health.expect("health").into_inner().status, 1);
     range.expect("a range");
@@ -278,27 +279,27 @@ async fn calls_wait_while_a_node_starts() {
 async fn keep_alives_that_require_a_leader_end_without_one() {
     for (leaderless_ms, ends) in [(600_000, false), (1, true)] {
         let hub = HubLimits { leaderless_time_max: Duration::from_millis(leaderless_ms), ..HubLimits::default() };
-        let node = Node::start_with(Setup { hub, ..Setup::default() }).await;
+        let node = TestNode::start_with(TestOptions { hub, ..TestOptions::default() }).await;
         let mut leases = LeaseClient::new(node.channel().await);
         leases.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 60 }).await.expect("a lease");
-        node.pulse.set_leader(0, 2);
-        let (asks, stream) = tokio::sync::mpsc::channel(1);
+        node.serving_state.set_leader(0, 2);
+        let (requests, stream) = tokio::sync::mpsc::channel(1);
         let mut request = Request::new(tokio_stream::wrappers::ReceiverStream::new(stream));
         request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
-        let mut answers = leases.lease_keep_alive(request).await.expect("a stream").into_inner();
+        let mut responses = leases.lease_keep_alive(request).await.expect("a stream").into_inner();
         if !ends {
-            asks.send(pb::LeaseKeepAliveRequest { id: 7 }).await.expect("it is open");
-            assert_eq!(answers.message().await.expect("no end").expect("an answer").ttl, 60);
+            requests.send(pb::LeaseKeepAliveRequest { id: 7 }).await.expect("the stream is open");
+            assert_eq!(responses.message().await.expect("no end").expect("a response").ttl, 60);
             continue;
         }
-        let ended = answers.message().await.expect_err("the stream ends, though nothing is asked");
+        let ended = responses.message().await.expect_err("the stream ends even while idle");
         assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
     }
 }
 
 #[tokio::test]
 async fn members_status_alarms_and_hashes_are_reported() {
-    let node = Node::start().await;
+    let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     kv.put(put("a", "1")).await.expect("a put");
@@ -314,46 +315,46 @@ async fn members_status_alarms_and_hashes_are_reported() {
     let armed = maintenance.alarm(alarm(1, 1)).await.expect("an alarm").into_inner();
     assert_eq!((armed.alarms.len(), armed.alarms[0].member_id, armed.alarms[0].alarm), (1, 5, 1));
     let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
-    assert_eq!(seen(kv.put(put("b", "1")).await), full);
-    maintenance.alarm(alarm(2, 1)).await.expect("no alarm");
+    assert_eq!(error_of(kv.put(put("b", "1")).await), full);
+    maintenance.alarm(alarm(2, 1)).await.expect("the alarm is disarmed");
     kv.put(put("b", "1")).await.expect("a put");
     assert!(maintenance.alarm(alarm(0, 0)).await.expect("a list").into_inner().alarms.is_empty());
 }
 
-/// The store arms the alarm by itself, for nobody in particular; what frees space goes on, and disarming lets writes in again.
+/// The store arms the alarm itself, with member id 0. Operations that free space still work, and disarming allows writes again.
 #[tokio::test]
-async fn a_full_store_refuses_what_takes_space_until_it_is_disarmed() {
+async fn full_store_rejects_writes_until_disarmed() {
     let store = concur_kv::Config { quota_bytes: 4000, ..Default::default() };
-    let node = Node::start_with(Setup { store, ..Setup::default() }).await;
+    let node = TestNode::start_with(TestOptions { store, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     let large = || put("k", &"v".repeat(500));
     let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
     let mut written = 0;
-    let refusal = loop {
+    let rejection = loop {
         match kv.put(large()).await {
             Ok(_) => written += 1,
             Err(status) => break (status.code(), status.message().to_owned()),
         }
     };
-    assert_eq!(refusal, full);
+    assert_eq!(rejection, full);
     assert!((5..8).contains(&written), "{written}");
     let alarm = |action, member_id, alarm| pb::AlarmRequest { action, member_id, alarm };
     let listed = maintenance.alarm(alarm(0, 0, 0)).await.expect("a list").into_inner();
     assert_eq!((listed.alarms.len(), listed.alarms[0].member_id, listed.alarms[0].alarm), (1, 0, 1));
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
     assert!(status.errors.iter().any(|error| error.contains("alarm:NOSPACE")), "{:?}", status.errors);
-    // Even what is small: a grant, a transaction that puts. One that only reads or deletes goes on.
+    // Even small writes fail: a lease grant, or a transaction with a put. Transactions that only read or delete succeed.
     let mut lease = LeaseClient::new(node.channel().await);
-    assert_eq!(seen(lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await), full);
+    assert_eq!(error_of(lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await), full);
     let txn = |request| pb::TxnRequest { success: vec![op(request)], ..Default::default() };
-    assert_eq!(seen(kv.txn(txn(Op::RequestPut(put("k", "")))).await), full);
+    assert_eq!(error_of(kv.txn(txn(Op::RequestPut(put("k", "")))).await), full);
     kv.txn(txn(Op::RequestRange(range("k", "")))).await.expect("a read");
     kv.txn(txn(Op::RequestDeleteRange(pb::DeleteRangeRequest { key: bytes("none"), ..Default::default() }))).await.expect("a delete");
     kv.delete_range(pb::DeleteRangeRequest { key: bytes("k"), ..Default::default() }).await.expect("a delete");
     let revision = kv.range(range("k", "")).await.expect("a range").into_inner().header.expect("a header").revision;
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
-    assert_eq!(seen(kv.put(put("k", "1")).await), full, "the alarm stands until it is disarmed");
+    assert_eq!(error_of(kv.put(put("k", "1")).await), full, "the alarm stays armed until it is disarmed");
     // Another member's alarm, or the type `NONE`, lists nothing and changes nothing.
     for other in [alarm(2, 5, 1), alarm(2, 0, 0), alarm(1, 0, 0), alarm(2, 0, 2)] {
         assert!(maintenance.alarm(other).await.expect("no alarm").into_inner().alarms.is_empty());
@@ -365,27 +366,27 @@ async fn a_full_store_refuses_what_takes_space_until_it_is_disarmed() {
 }
 
 #[tokio::test]
-async fn a_downgrade_is_judged_as_etcd_judges_it() {
-    let node = Node::start().await;
+async fn downgrade_is_validated_as_in_etcd() {
+    let node = TestNode::start().await;
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     let (validate, enable, cancel) = (0, 1, 2);
-    let ask = |action, version: &str| pb::DowngradeRequest { action, version: version.into() };
+    let request = |action, version: &str| pb::DowngradeRequest { action, version: version.into() };
     let format = (Code::InvalidArgument, "etcdserver: wrong downgrade target version format".to_owned());
     let target = (Code::InvalidArgument, "etcdserver: invalid downgrade target version".to_owned());
     for action in [validate, enable] {
         for version in ["", "3", "x.y", "3.6.0.1", "v3.6"] {
-            assert_eq!(seen(maintenance.downgrade(ask(action, version)).await), format, "{version:?}");
+            assert_eq!(error_of(maintenance.downgrade(request(action, version)).await), format, "{version:?}");
         }
         for version in ["3.7", "3.5.0", "3.8.1", "2.6"] {
-            assert_eq!(seen(maintenance.downgrade(ask(action, version)).await), target, "{version:?}");
+            assert_eq!(error_of(maintenance.downgrade(request(action, version)).await), target, "{version:?}");
         }
     }
     for version in ["3.6", "3.6.0", "3.6.9"] {
-        let answer = maintenance.downgrade(ask(validate, version)).await.expect("it could").into_inner();
-        assert_eq!((answer.version.as_str(), answer.header.expect("a header").revision), ("3.7", 1));
+        let response = maintenance.downgrade(request(validate, version)).await.expect("a valid target").into_inner();
+        assert_eq!((response.version.as_str(), response.header.expect("a header").revision), ("3.7", 1));
     }
-    assert_eq!(seen(maintenance.downgrade(ask(enable, "3.6")).await).0, Code::FailedPrecondition);
-    assert_eq!(maintenance.downgrade(ask(cancel, "")).await.expect("nothing to cancel").into_inner().version, "3.7");
+    assert_eq!(error_of(maintenance.downgrade(request(enable, "3.6")).await).0, Code::FailedPrecondition);
+    assert_eq!(maintenance.downgrade(request(cancel, "")).await.expect("nothing to cancel").into_inner().version, "3.7");
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
     assert_eq!(status.downgrade_info, Some(pb::DowngradeInfo::default()));
 }

@@ -1,15 +1,15 @@
-//! A client listener's HTTP/2: it answers as the generated services on hyper do, writes once a turn, and notices clients that are gone.
+//! Tests a client listener's HTTP/2 server: it responds like the generated services on hyper, coalesces writes, and detects dead clients.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::common::{Node, Setup};
+use crate::common::{TestNode, TestOptions};
 use bytes::Bytes;
 use concur_proto::etcdserverpb as pb;
-use concur_server::etcd::front::Front;
+use concur_server::etcd::frontend::EtcdFrontend;
 use concur_server::etcd::{Etcd, EtcdLimits};
 use concur_server::handle::store::{StoreHandle, StoreLimits};
-use concur_server::handle::{Ask, Handle};
+use concur_server::handle::{GroupRequest, Handle};
 use concur_server::metrics::{Labels, Metrics};
 use concur_server::serve::{ServeLimits, Socket, serve};
 use h2::client::{ResponseFuture, SendRequest};
@@ -20,9 +20,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The preface and empty settings.
-const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const CLIENT_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 async fn socket() -> (Socket, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -53,16 +53,16 @@ fn range() -> Vec<u8> {
 async fn call(client: &SendRequest<Bytes>, method: &str, header: Option<(&str, &str)>, frames: &[Vec<u8>]) -> ResponseFuture {
     let request = Request::post(format!("http://node/etcdserverpb.KV/{method}")).header("content-type", "application/grpc");
     let request = header.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-    let (answer, mut stream) = client.clone().ready().await.unwrap().send_request(request.body(()).unwrap(), frames.is_empty()).unwrap();
+    let (response, mut stream) = client.clone().ready().await.unwrap().send_request(request.body(()).unwrap(), frames.is_empty()).unwrap();
     for (i, frame) in frames.iter().enumerate() {
         stream.send_data(frame.clone().into(), i + 1 == frames.len()).unwrap();
     }
-    answer
+    response
 }
 
-/// The headers, body and trailers of an answer.
-async fn whole(answer: ResponseFuture) -> (HeaderMap, Vec<u8>, Option<HeaderMap>) {
-    let (head, mut body) = timeout(PATIENCE, answer).await.unwrap().unwrap().into_parts();
+/// Reads a response's headers, body and trailers.
+async fn read_response(response: ResponseFuture) -> (HeaderMap, Vec<u8>, Option<HeaderMap>) {
+    let (head, mut body) = timeout(TIMEOUT, response).await.unwrap().unwrap().into_parts();
     let mut bytes = Vec::new();
     if head.headers.contains_key("grpc-status") {
         return (head.headers, bytes, None);
@@ -75,12 +75,12 @@ async fn whole(answer: ResponseFuture) -> (HeaderMap, Vec<u8>, Option<HeaderMap>
 }
 
 #[tokio::test]
-async fn unary_calls_answer_as_the_generated_services_do() {
+async fn fast_path_matches_the_generated_services() {
     let small = EtcdLimits { request_bytes_max: 100, request_overhead_bytes: 100, ..EtcdLimits::default() };
     for etcd in [EtcdLimits::default(), small] {
-        let start = || Node::start_with(Setup { etcd: etcd.clone(), ..Setup::default() });
+        let start = || TestNode::start_with(TestOptions { etcd: etcd.clone(), ..TestOptions::default() });
         let (node, twin, (socket, address)) = (start().await, start().await, socket().await);
-        tokio::spawn(serve(socket, Front::new(twin.etcd.clone()), ServeLimits::default(), twin.stop.subscribe()));
+        tokio::spawn(serve(socket, EtcdFrontend::new(twin.etcd.clone()), ServeLimits::default(), twin.stop.subscribe()));
         let (direct, generated) = (connect(node.address).await, connect(address).await);
         let headers = [("grpc-encoding", "identity"), ("grpc-encoding", "gzip"), ("grpc-encoding", "br"), ("concur-level", "none")];
         let bodies = [
@@ -103,78 +103,78 @@ async fn unary_calls_answer_as_the_generated_services_do() {
         for header in headers.map(Some).into_iter().chain([None]) {
             for (n, body) in bodies.iter().enumerate() {
                 for (method, body) in [("Put", body), ("Range", &vec![range()]), ("Range", body), ("Txn", body), ("DeleteRange", body)] {
-                    let expected = whole(call(&generated, method, header, body).await).await;
-                    assert_eq!(whole(call(&direct, method, header, body).await).await, expected, "{method}, {header:?}, body {n}");
+                    let expected = read_response(call(&generated, method, header, body).await).await;
+                    assert_eq!(read_response(call(&direct, method, header, body).await).await, expected, "{method}, {header:?}, body {n}");
                 }
             }
         }
-        assert_eq!(counts(&node).await, counts(&twin).await);
+        assert_eq!(grpc_counters(&node).await, grpc_counters(&twin).await);
     }
 }
 
-/// The counters of calls, from the page that HTTP/2 serves.
-async fn counts(node: &Node) -> std::collections::BTreeSet<String> {
+/// The gRPC call counters, from `/metrics` over HTTP/2.
+async fn grpc_counters(node: &TestNode) -> std::collections::BTreeSet<String> {
     let request = Request::get("http://node/metrics").body(()).unwrap();
-    let (answer, _) = connect(node.address).await.send_request(request, true).unwrap();
-    let (headers, page, _) = whole(answer).await;
+    let (response, _) = connect(node.address).await.send_request(request, true).unwrap();
+    let (headers, page, _) = read_response(response).await;
     assert_eq!(headers["content-length"], page.len().to_string());
     let is_count = |line: &&str| line.starts_with("grpc_server") && !line.contains("_bucket") && !line.contains("_sum");
     String::from_utf8(page).unwrap().lines().filter(is_count).map(str::to_owned).collect()
 }
 
 #[tokio::test]
-async fn answers_of_one_turn_share_a_write() {
+async fn responses_are_coalesced_into_few_writes() {
     // The client runs on this thread too, so its writes are counted.
     let writes = || {
         let counts = std::fs::read_to_string("/proc/thread-self/io").ok()?;
         counts.lines().find_map(|line| line.strip_prefix("syscw: ")?.parse::<usize>().ok())
     };
-    let node = Node::start().await;
+    let node = TestNode::start().await;
     let client = connect(node.address).await;
-    whole(call(&client, "Put", None, &[put(1200)]).await).await;
-    let (before, mut answers) = (writes(), Vec::new());
+    read_response(call(&client, "Put", None, &[put(1200)]).await).await;
+    let (before, mut responses) = (writes(), Vec::new());
     for _ in 0..40 {
-        answers.push(call(&client, "Range", None, &[range()]).await);
+        responses.push(call(&client, "Range", None, &[range()]).await);
     }
-    for answer in answers {
-        assert!(whole(answer).await.1.len() > 1200);
+    for response in responses {
+        assert!(read_response(response).await.1.len() > 1200);
     }
-    // Not every kernel counts.
+    // Not every kernel has this counter.
     if let Some((before, after)) = before.zip(writes()) {
         assert!(after - before < 10, "{} writes", after - before);
     }
 }
 
 #[tokio::test]
-async fn a_cancelled_call_is_dropped_and_a_stop_waits_for_the_others() {
-    let (handle, mut asks) = Handle::new(8);
+async fn cancelled_call_is_dropped_and_shutdown_drains_the_rest() {
+    let (handle, mut requests) = Handle::new(8);
     let (store, ..) = StoreHandle::new(handle, StoreLimits::default());
     let etcd =
         Etcd::new(store, crate::common::IDENTITY, EtcdLimits::default(), Metrics::new(crate::common::IDENTITY, Labels::default()).into());
     let ((socket, address), (stop, stopped)) = (socket().await, watch::channel(false));
-    let limits = ServeLimits { threads: 2, drain_time_max: PATIENCE, ..ServeLimits::default() };
-    let serving = tokio::spawn(Front::new(etcd).serve(socket, limits, stopped));
+    let limits = ServeLimits { threads: 2, drain_time_max: TIMEOUT, ..ServeLimits::default() };
+    let serving = tokio::spawn(EtcdFrontend::new(etcd).serve(socket, limits, stopped));
     let client = connect(address).await;
-    let (cancelled, kept) = (call(&client, "Put", None, &[put(1)]).await, call(&client, "Put", None, &[put(2)]).await);
-    let Some(Ask::Command { reply: mut first, .. }) = asks.recv().await else { panic!("a command") };
-    let Some(Ask::Command { reply: second, .. }) = asks.recv().await else { panic!("a command") };
+    let (cancelled, in_flight) = (call(&client, "Put", None, &[put(1)]).await, call(&client, "Put", None, &[put(2)]).await);
+    let Some(GroupRequest::Command { reply: mut first, .. }) = requests.recv().await else { panic!("a command") };
+    let Some(GroupRequest::Command { reply: second, .. }) = requests.recv().await else { panic!("a command") };
     stop.send(true).unwrap();
     drop(cancelled);
-    timeout(PATIENCE, first.closed()).await.unwrap();
+    timeout(TIMEOUT, first.closed()).await.unwrap();
     second.send(Err(concur_server::handle::Refused::Busy)).unwrap();
-    assert_eq!(tonic::Status::from_header_map(&whole(kept).await.0).unwrap().message(), "etcdserver: too many requests");
+    assert_eq!(tonic::Status::from_header_map(&read_response(in_flight).await.0).unwrap().message(), "etcdserver: too many requests");
     assert_eq!(serving.await.unwrap().unwrap(), 0);
 }
 
 #[tokio::test]
-async fn keepalive_cuts_only_a_client_that_does_not_answer() {
+async fn keepalive_disconnects_only_unresponsive_clients() {
     let serve = ServeLimits { ping_interval: Duration::from_millis(20), ping_time_max: Duration::from_secs(2), ..ServeLimits::default() };
-    let node = Node::start_with(Setup { serve, ..Setup::default() }).await;
+    let node = TestNode::start_with(TestOptions { serve, ..TestOptions::default() }).await;
     let alive = connect(node.address).await;
-    let before = whole(call(&alive, "Range", None, &[range()]).await).await;
-    let (mut dead, mut heard) = (TcpStream::connect(node.address).await.unwrap(), Vec::new());
-    dead.write_all(HELLO).await.unwrap();
-    timeout(PATIENCE, dead.read_to_end(&mut heard)).await.unwrap().unwrap();
-    assert!(heard.windows(9).any(|head| head == b"\0\0\x08\x06\0\0\0\0\0"), "no ping in {heard:?}");
-    assert_eq!(whole(call(&alive, "Range", None, &[range()]).await).await, before);
+    let before = read_response(call(&alive, "Range", None, &[range()]).await).await;
+    let (mut dead, mut received) = (TcpStream::connect(node.address).await.unwrap(), Vec::new());
+    dead.write_all(CLIENT_PREFACE).await.unwrap();
+    timeout(TIMEOUT, dead.read_to_end(&mut received)).await.unwrap().unwrap();
+    assert!(received.windows(9).any(|head| head == b"\0\0\x08\x06\0\0\0\0\0"), "no ping in {received:?}");
+    assert_eq!(read_response(call(&alive, "Range", None, &[range()]).await).await, before);
 }

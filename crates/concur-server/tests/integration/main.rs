@@ -1,4 +1,4 @@
-//! Integration tests of the front ends, over real gRPC and HTTP.
+//! Integration tests of the frontends, over real gRPC and HTTP.
 
 mod auth;
 mod auth_matrix;
@@ -11,5 +11,5 @@ mod http2;
 mod limits;
 mod lock;
 mod serve;
-mod side;
+mod test_server;
 mod watch;

@@ -1,7 +1,7 @@
-//! Checks what the protocols of all replicas decide, before any of it is applied.
+//! Checks the protocols' decisions on all replicas, before they are applied.
 //!
-//! Two invariants are checked more strictly here than is possible later. No two replicas decide an instance differently, in value or in
-//! order. And in a partial order, of two conflicting commands of one epoch at least one lists the other as a dependency.
+//! Two invariants can be checked more strictly here than after application. First, no two replicas decide an instance differently, in value
+//! or in order. Second, in a partial order, at least one of any two conflicting commands of an epoch depends on the other.
 
 use crate::checkers::ledger::Violation;
 use bytes::Bytes;
@@ -12,51 +12,54 @@ use std::collections::BTreeMap;
 /// The first decision of each instance.
 #[derive(Debug, Default)]
 pub(crate) struct Decisions {
-    first: BTreeMap<(Epoch, Instance), Decision>,
+    first_decisions: BTreeMap<(Epoch, Instance), Decision>,
     /// Every decided reconfiguration entry, applied or not, with the configuration that it carries.
-    seals: BTreeMap<(Epoch, BatchId), Bytes>,
-    /// The latest time that any batch bears.
+    reconfigs: BTreeMap<(Epoch, BatchId), Bytes>,
+    /// The highest logged timestamp of any batch.
     logged_ms: u64,
 }
 
 impl Decisions {
-    /// A replica decided something.
+    /// Records a replica's decision and checks it against earlier ones.
     pub(crate) fn add(&mut self, replica: ReplicaId, decision: &Decision) -> Result<(), Violation> {
         let (epoch, Instance { lane, number }) = (decision.epoch, decision.run.first);
-        if let Value::Seal(seal) = &decision.value
-            && *self.seals.entry((epoch, seal.id)).or_insert_with(|| seal.body.clone()) != seal.body
+        if let Value::Seal(reconfig) = &decision.value
+            && *self.reconfigs.entry((epoch, reconfig.id)).or_insert_with(|| reconfig.body.clone()) != reconfig.body
         {
-            return Err(Violation::new("agreement", format!("the seal {:?} leads elsewhere at {replica}", seal.id)));
+            return Err(Violation::new(
+                "agreement",
+                format!("reconfiguration entry {:?} carries a different configuration at {replica}", reconfig.id),
+            ));
         }
         if let Value::Batch(batch) = &decision.value {
             self.logged_ms = self.logged_ms.max(batch.logged_ms);
         }
         for number in number..number + decision.run.count {
             let instance = Instance { lane, number };
-            let first = self.first.entry((epoch, instance)).or_insert_with(|| decision.clone());
+            let first = self.first_decisions.entry((epoch, instance)).or_insert_with(|| decision.clone());
             if first.value.id() != decision.value.id() || first.order != decision.order {
-                let (a, b) = (relation(first), relation(decision));
-                let message = format!("{instance} of epoch {} is decided as {a}, and at {replica} as {b}", epoch.0);
+                let (a, b) = (describe_decision(first), describe_decision(decision));
+                let message = format!("{instance} of epoch {} was decided as {a}, but {replica} decided {b}", epoch.0);
                 return Err(Violation::new("agreement", message));
             }
         }
         Ok(())
     }
 
-    /// The latest time that was logged.
+    /// The highest logged timestamp.
     pub(crate) fn logged_ms(&self) -> u64 {
         self.logged_ms
     }
 
     /// The configuration that a decided reconfiguration entry of this epoch carries.
-    pub(crate) fn seal(&self, epoch: Epoch, id: BatchId) -> Option<&Bytes> {
-        self.seals.get(&(epoch, id))
+    pub(crate) fn reconfig(&self, epoch: Epoch, id: BatchId) -> Option<&Bytes> {
+        self.reconfigs.get(&(epoch, id))
     }
 
     /// In a partial order, checks that every two conflicting commands are ordered.
     pub(crate) fn check_ordered(&self) -> Result<(), Violation> {
-        let all: Vec<Ordered<'_>> = self
-            .first
+        let all: Vec<OrderedDecision<'_>> = self
+            .first_decisions
             .iter()
             .filter(|(_, decision)| !decision.value.is_noop())
             .filter_map(|(&(epoch, instance), decision)| Some((epoch, instance, decision, decision.dependencies.as_deref()?)))
@@ -66,14 +69,15 @@ impl Decisions {
 }
 
 /// A decision with its dependencies.
-type Ordered<'a> = (Epoch, Instance, &'a Decision, &'a [u64]);
+type OrderedDecision<'a> = (Epoch, Instance, &'a Decision, &'a [u64]);
 
-fn check_epoch(all: &[Ordered<'_>]) -> Result<(), Violation> {
-    let lists = |deps: &[u64], other: Instance| deps.get(usize::from(other.lane.0)).is_some_and(|&below| other.number < below);
-    for (place, &(epoch, a, first, of_a)) in all.iter().enumerate() {
-        for &(_, b, second, of_b) in &all[place + 1..] {
-            if !lists(of_b, a) && !lists(of_a, b) && first.value.interferes(&second.value) {
-                let message = format!("{a} and {b} of epoch {} interfere, and neither lists the other: {of_a:?}, {of_b:?}", epoch.0);
+fn check_epoch(all: &[OrderedDecision<'_>]) -> Result<(), Violation> {
+    let depends_on = |deps: &[u64], other: Instance| deps.get(usize::from(other.lane.0)).is_some_and(|&below| other.number < below);
+    for (index, &(epoch, a, first, deps_a)) in all.iter().enumerate() {
+        for &(_, b, second, deps_b) in &all[index + 1..] {
+            if !depends_on(deps_b, a) && !depends_on(deps_a, b) && first.value.interferes(&second.value) {
+                let message =
+                    format!("{a} and {b} of epoch {} conflict, but neither depends on the other: {deps_a:?}, {deps_b:?}", epoch.0);
                 return Err(Violation::new("unordered", message));
             }
         }
@@ -81,7 +85,7 @@ fn check_epoch(all: &[Ordered<'_>]) -> Result<(), Violation> {
     Ok(())
 }
 
-fn relation(decision: &Decision) -> String {
+fn describe_decision(decision: &Decision) -> String {
     match &decision.dependencies {
         Some(deps) => format!("{:?} after {deps:?}", decision.value.id()),
         None => format!("{:?} in {:02x?}", decision.value.id(), &decision.order[..]),

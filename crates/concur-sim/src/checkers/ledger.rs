@@ -1,10 +1,11 @@
-//! What was decided and applied, over all replicas: the first replica to do a thing records it here, and the others must match it.
+//! `Ledger` records what was decided and applied across all replicas. The first replica to decide or apply something records it, and all
+//! others must match.
 //!
-//! These checks run during the run, so that a violation is seen where it happens. What concerns whole histories of clients is in
+//! These checks run during the simulation, so a violation is reported where it happens. Checks of complete client histories are in
 //! [`history`](super::history).
 
 use crate::checkers::decisions::Decisions;
-use crate::checkers::witness::{Applied, Chain, ChainId, Looked};
+use crate::checkers::instrumented_store::{ApplyRecord, Chain, ChainId, QueryRecord};
 use crate::requests::OpId;
 use bytes::Bytes;
 use concur_core::{BatchId, Epoch, Instance, ReplicaId, Time, Wire};
@@ -14,12 +15,12 @@ use concur_replica::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A broken promise.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which promise: runs that break the same one have the same word.
+    /// The invariant's name. Runs that violate the same invariant have the same kind.
     pub kind: &'static str,
-    /// What happened.
+    /// A description of the violation.
     pub message: String,
 }
 
@@ -28,7 +29,7 @@ impl Violation {
         Self { kind, message: message.into() }
     }
 
-    /// Says in which group it happened.
+    /// Prefixes the message with the group's number.
     pub(crate) fn in_group(self, group: usize) -> Self {
         Self { message: format!("in group {group}: {}", self.message), ..self }
     }
@@ -40,81 +41,84 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// A command that was applied somewhere.
+/// A command that at least one replica applied.
 #[derive(Debug, Clone)]
-pub(crate) struct Executed {
+pub(crate) struct AppliedCommand {
     pub(crate) op: OpId,
     pub(crate) body: Bytes,
     pub(crate) reply: Bytes,
     /// The logged time at which it was applied.
     pub(crate) time_ms: u64,
-    /// When that was, in virtual time.
+    /// The virtual time of its first application.
     pub(crate) at: Time,
-    /// Its place in each chain, from 1.
-    pub(crate) places: Vec<(ChainId, u64)>,
+    /// Its position in each chain, starting at 1.
+    pub(crate) positions: Vec<(ChainId, u64)>,
 }
 
-/// A leadership: an epoch, a ballot, and its owner where the number does not say it.
-type Lead = (Epoch, u64, Option<ReplicaId>);
+/// A leadership term: an epoch, a ballot, and the ballot's owner if the number does not identify it.
+type LeaderTerm = (Epoch, u64, Option<ReplicaId>);
 
 /// A replica in one run of its process.
-type Run = (ReplicaId, u64);
+type ProcessRun = (ReplicaId, u64);
 
 /// The record that all replicas must match.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     chains: BTreeMap<ChainId, Vec<u64>>,
-    /// In the order in which they were first applied.
-    pub(crate) executed: Vec<Executed>,
-    asked: BTreeMap<Bytes, OpId>,
-    of: BTreeMap<OpId, usize>,
-    /// Which run of a replica took each command, and the number of that request there; `None` if others may overtake it, or if it was asked
-    /// for more than once.
-    taken: BTreeMap<OpId, Option<(Run, Token)>>,
-    looked: BTreeMap<Bytes, Vec<(ChainId, u64)>>,
-    /// Queries of level eventual that a member answered without a quorum, from what it had applied.
-    alone: BTreeSet<Bytes>,
-    /// Whether the current step answered such queries.
-    serves_alone: bool,
-    /// When each machine was started last.
+    /// The commands in the order of their first application.
+    pub(crate) applied: Vec<AppliedCommand>,
+    requested: BTreeMap<Bytes, OpId>,
+    applied_index: BTreeMap<OpId, usize>,
+    /// The process run that accepted each command, and the request's token there. `None` if other commands may overtake it, or if it was
+    /// sent more than once.
+    accepted: BTreeMap<OpId, Option<(ProcessRun, Token)>>,
+    served: BTreeMap<Bytes, Vec<(ChainId, u64)>>,
+    /// Eventual reads that a member served from its applied state without a quorum.
+    quorumless_queries: BTreeSet<Bytes>,
+    /// Whether the current step served such reads.
+    quorumless_step: bool,
+    /// The time of each machine's latest start.
     started: BTreeMap<ReplicaId, Time>,
     decided: BTreeMap<(Epoch, Instance), Option<BatchId>>,
     pub(crate) decisions: Decisions,
     /// The reconfiguration entry that each epoch ended with.
-    sealed: BTreeMap<Epoch, (Instance, BatchId)>,
-    leaders: BTreeMap<Lead, Run>,
-    /// What each revision changed, where all are in one order.
+    epoch_ends: BTreeMap<Epoch, (Instance, BatchId)>,
+    leaders: BTreeMap<LeaderTerm, ProcessRun>,
+    /// A hash of each revision's changes, under a total order.
     revisions: BTreeMap<Revision, u64>,
 }
 
 impl Ledger {
-    /// A client sends a command.
-    pub(crate) fn ask(&mut self, body: Bytes, op: OpId) {
-        self.asked.insert(body, op);
+    /// Records that a client sent a command.
+    pub(crate) fn record_request(&mut self, body: Bytes, op: OpId) {
+        self.requested.insert(body, op);
     }
 
-    /// A replica takes a command from a client; without a token if others may overtake it.
-    pub(crate) fn taken(&mut self, body: &Bytes, by: Run, token: Option<Token>) {
-        let Some(&op) = self.asked.get(body) else { return };
-        self.taken.entry(op).and_modify(|taken| *taken = None).or_insert(token.map(|token| (by, token)));
+    /// Records that a replica accepted a client's command. There is no token if other commands may overtake it.
+    pub(crate) fn accepted(&mut self, body: &Bytes, by: ProcessRun, token: Option<Token>) {
+        let Some(&op) = self.requested.get(body) else { return };
+        self.accepted.entry(op).and_modify(|taken| *taken = None).or_insert(token.map(|token| (by, token)));
     }
 
-    /// Checks, chain by chain, that the commands which a replica took were applied in their order of arrival.
-    pub(crate) fn check_taken(&self) -> Result<(), Violation> {
-        let mut last: BTreeMap<(ChainId, Run), (Token, OpId)> = BTreeMap::new();
-        for Executed { op, places, .. } in &self.executed {
-            let Some(&Some((by, token))) = self.taken.get(op) else { continue };
-            for &(chain, _) in places {
+    /// Checks, chain by chain, that the commands that a replica accepted were applied in their order of arrival.
+    pub(crate) fn check_arrival_order(&self) -> Result<(), Violation> {
+        let mut last: BTreeMap<(ChainId, ProcessRun), (Token, OpId)> = BTreeMap::new();
+        for AppliedCommand { op, positions, .. } in &self.applied {
+            let Some(&Some((by, token))) = self.accepted.get(op) else { continue };
+            for &(chain, _) in positions {
                 if let Some((_, before)) = last.insert((chain, by), (token, *op)).filter(|(before, _)| *before > token) {
-                    return Err(Violation::new("turn", format!("{} took {op} before {before}, and it was executed behind it", by.0)));
+                    return Err(Violation::new(
+                        "turn",
+                        format!("{} accepted {op} before {before}, but they were applied in the opposite order", by.0),
+                    ));
                 }
             }
         }
         Ok(())
     }
 
-    /// A replica applied an instance. Returns whether that was the end of the epoch.
-    pub(crate) fn instance(
+    /// Records that a replica applied an instance. Returns whether the instance ended its epoch.
+    pub(crate) fn record_instance(
         &mut self,
         replica: ReplicaId,
         epoch: Epoch,
@@ -127,14 +131,14 @@ impl Ledger {
             let message = format!("{instance} of epoch {} is {first:?} elsewhere and {id:?} at {replica}", epoch.0);
             return Err(Violation::new("agreement", message));
         }
-        let seal = id.filter(|&id| self.decisions.seal(epoch, id).is_some());
-        let Some(id) = seal else {
-            let behind = |&(end, _): &(Instance, BatchId)| total && instance > end;
-            let Some((end, _)) = self.sealed.get(&epoch).copied().filter(behind) else { return Ok(false) };
-            let message = format!("{replica} executed {instance} of epoch {}, which ended with {end}", epoch.0);
+        let reconfig_id = id.filter(|&id| self.decisions.reconfig(epoch, id).is_some());
+        let Some(id) = reconfig_id else {
+            let is_after_end = |&(end, _): &(Instance, BatchId)| total && instance > end;
+            let Some((end, _)) = self.epoch_ends.get(&epoch).copied().filter(is_after_end) else { return Ok(false) };
+            let message = format!("{replica} applied {instance} of epoch {}, which ended with {end}", epoch.0);
             return Err(Violation::new("sealed", message));
         };
-        let first = *self.sealed.entry(epoch).or_insert((instance, id));
+        let first = *self.epoch_ends.entry(epoch).or_insert((instance, id));
         if first != (instance, id) {
             let message = format!("epoch {} ended with {first:?} elsewhere and with {instance} = {id:?} at {replica}", epoch.0);
             return Err(Violation::new("sealed", message));
@@ -143,53 +147,56 @@ impl Ledger {
     }
 
     /// The configuration in the reconfiguration entry that ended an epoch.
-    pub(crate) fn seal_of(&self, epoch: Epoch) -> Option<Configuration> {
-        let (_, id) = self.sealed.get(&epoch)?;
-        Configuration::from_bytes(self.decisions.seal(epoch, *id)?).ok()
+    pub(crate) fn next_configuration(&self, epoch: Epoch) -> Option<Configuration> {
+        let (_, id) = self.epoch_ends.get(&epoch)?;
+        Configuration::from_bytes(self.decisions.reconfig(epoch, *id)?).ok()
     }
 
-    /// A replica applied a command.
-    pub(crate) fn applied(&mut self, (replica, at): (ReplicaId, Time), applied: Applied) -> Result<(), Violation> {
-        let mut fresh = 0;
+    /// Records that a replica applied a command, and checks its chains against the other replicas'.
+    pub(crate) fn record_applied(&mut self, (replica, at): (ReplicaId, Time), applied: ApplyRecord) -> Result<(), Violation> {
+        let mut extended_chains = 0;
         for &(id, Chain { count, hash }) in &applied.chains {
             let known = self.chains.entry(id).or_default();
             match known.get(count as usize - 1) {
                 Some(&first) if first == hash => {}
                 Some(_) => {
-                    let first = self.executed.iter().find(|executed| executed.places.contains(&(id, count)));
-                    let first = first.map_or("?".to_owned(), |executed| executed.op.to_string());
-                    let here = self.asked.get(&applied.body).map_or("?".to_owned(), OpId::to_string);
-                    let message = format!("command {count} of chain {id} is {first} elsewhere and {here}, or differs, at {replica}");
+                    let first = self.applied.iter().find(|command| command.positions.contains(&(id, count)));
+                    let first = first.map_or("?".to_owned(), |command| command.op.to_string());
+                    let local_op = self.requested.get(&applied.body).map_or("?".to_owned(), OpId::to_string);
+                    let message = format!("command {count} of chain {id} differs: it is {first} elsewhere and {local_op} at {replica}");
                     return Err(Violation::new("order", message));
                 }
                 None if known.len() as u64 + 1 == count => {
                     known.push(hash);
-                    fresh += 1;
+                    extended_chains += 1;
                 }
-                None => return Err(Violation::new("order", format!("{replica} executed command {count} of chain {id}, after a gap"))),
+                None => return Err(Violation::new("order", format!("{replica} applied command {count} of chain {id} after a gap"))),
             }
         }
-        if fresh == 0 && !applied.chains.is_empty() {
+        if extended_chains == 0 && !applied.chains.is_empty() {
             return Ok(());
         }
-        if fresh != applied.chains.len() {
-            return Err(Violation::new("order", format!("{replica} executed a command that is new to some of its chains only")));
+        if extended_chains != applied.chains.len() {
+            return Err(Violation::new("order", format!("{replica} applied a command that extends only some of its chains")));
         }
-        self.first((replica, at), applied)
+        self.record_first_apply((replica, at), applied)
     }
 
-    /// A replica says what revisions changed.
-    pub(crate) fn changed(&mut self, replica: ReplicaId, changes: &[(Revision, u64)]) -> Result<(), Violation> {
+    /// Records the changes of each revision at a replica, and checks them against the other replicas'.
+    pub(crate) fn record_changes(&mut self, replica: ReplicaId, changes: &[(Revision, u64)]) -> Result<(), Violation> {
         for &(revision, hash) in changes {
             if *self.revisions.entry(revision).or_insert(hash) != hash {
-                return Err(Violation::new("watch", format!("revision {revision} changed something else at {replica} than elsewhere")));
+                return Err(Violation::new(
+                    "watch",
+                    format!("revision {revision} has different changes at {replica} than on other replicas"),
+                ));
             }
         }
         Ok(())
     }
 
-    /// What a revision changed, if it was applied.
-    pub(crate) fn revision(&self, revision: Revision) -> Option<u64> {
+    /// The hash of a revision's changes, if it was applied.
+    pub(crate) fn revision_hash(&self, revision: Revision) -> Option<u64> {
         self.revisions.get(&revision).copied()
     }
 
@@ -198,91 +205,92 @@ impl Ledger {
         self.revisions.last_key_value().map(|(&revision, _)| revision)
     }
 
-    fn first(&mut self, (replica, at): (ReplicaId, Time), applied: Applied) -> Result<(), Violation> {
-        let Some(&op) = self.asked.get(&applied.body) else {
-            return Err(Violation::new("invented", format!("{replica} executed what no client asked for: {:?}", applied.body)));
+    fn record_first_apply(&mut self, (replica, at): (ReplicaId, Time), applied: ApplyRecord) -> Result<(), Violation> {
+        let Some(&op) = self.requested.get(&applied.body) else {
+            return Err(Violation::new("invented", format!("{replica} applied a command that no client sent: {:?}", applied.body)));
         };
-        if self.of.insert(op, self.executed.len()).is_some() {
-            return Err(Violation::new("exactly once", format!("{op} was executed twice; the second time first seen at {replica}")));
+        if self.applied_index.insert(op, self.applied.len()).is_some() {
+            return Err(Violation::new("exactly once", format!("{op} was applied twice; the duplicate was first seen at {replica}")));
         }
-        let places = applied.chains.iter().map(|&(id, chain)| (id, chain.count)).collect();
-        self.executed.push(Executed { op, body: applied.body, reply: applied.reply, time_ms: applied.time_ms, at, places });
+        let positions = applied.chains.iter().map(|&(id, chain)| (id, chain.count)).collect();
+        self.applied.push(AppliedCommand { op, body: applied.body, reply: applied.reply, time_ms: applied.time_ms, at, positions });
         Ok(())
     }
 
-    /// A replica answered a query. The same attempt may be answered again, later; the last answer counts, as it is the one sent.
-    pub(crate) fn looked(&mut self, looked: Looked) {
-        if self.serves_alone {
-            self.alone.insert(looked.query.clone());
+    /// Records that a replica served a query. If the same attempt is served again, the last result counts, because that is the one sent.
+    pub(crate) fn served(&mut self, query_record: QueryRecord) {
+        if self.quorumless_step {
+            self.quorumless_queries.insert(query_record.query.clone());
         }
-        self.looked.insert(looked.query, looked.chains);
+        self.served.insert(query_record.query, query_record.chains);
     }
 
-    /// What a query that was answered has seen of each chain.
-    pub(crate) fn seen(&self, query: &Bytes) -> Option<&Vec<(ChainId, u64)>> {
-        self.looked.get(query)
+    /// The length of each chain when a query was served.
+    pub(crate) fn observed_chains(&self, query: &Bytes) -> Option<&Vec<(ChainId, u64)>> {
+        self.served.get(query)
     }
 
-    /// Whether a query was answered without a quorum: the state may be older than what that member answered before it was restarted.
-    pub(crate) fn was_answered_alone(&self, query: &Bytes) -> bool {
-        self.alone.contains(query)
+    /// Whether a query was served without a quorum. Its state may then be older than one that the member served before its restart.
+    pub(crate) fn was_served_without_quorum(&self, query: &Bytes) -> bool {
+        self.quorumless_queries.contains(query)
     }
 
-    /// A machine takes its first step.
-    pub(crate) fn starts(&mut self, machine: ReplicaId, now: Time) {
+    /// Records the time of a machine's first step.
+    pub(crate) fn record_start(&mut self, machine: ReplicaId, now: Time) {
         self.started.insert(machine, now);
     }
 
-    /// Whether a machine's step answers queries without a quorum, which it may do only once it has looked for one for long enough.
-    pub(crate) fn serves_alone(&mut self, machine: ReplicaId, serves: bool, now: Time, election: Duration) -> Result<(), Violation> {
-        self.serves_alone = serves;
+    /// Records whether a machine's step serves queries without a quorum, and checks that the machine has waited long enough for one.
+    pub(crate) fn quorumless_step(&mut self, machine: ReplicaId, serves: bool, now: Time, election: Duration) -> Result<(), Violation> {
+        self.quorumless_step = serves;
         let started = self.started.get(&machine).copied().unwrap_or_default();
         // Three election timeouts by its own clock, which may run fast.
         if serves && now.since(started) < election * 2 {
-            let message = format!("{machine} gave up looking for a quorum {:?} after its start", now.since(started));
+            let message = format!("{machine} stopped waiting for a quorum only {:?} after its start", now.since(started));
             return Err(Violation::new("stale read", message));
         }
         Ok(())
     }
 
-    /// An operation that writes, if it was applied.
-    pub(crate) fn executed(&self, op: OpId) -> Option<&Executed> {
-        self.of.get(&op).map(|&index| &self.executed[index])
+    /// The command of a write operation, if it was applied.
+    pub(crate) fn applied(&self, op: OpId) -> Option<&AppliedCommand> {
+        self.applied_index.get(&op).map(|&index| &self.applied[index])
     }
 
-    /// A replica acknowledges a command.
-    pub(crate) fn acknowledged(&self, replica: ReplicaId, op: OpId, reply: &Bytes) -> Result<(), Violation> {
-        match self.executed(op) {
-            None => Err(Violation::new("acknowledged", format!("{replica} acknowledges {op}, which nobody executed"))),
-            Some(executed) if executed.reply != reply => {
-                Err(Violation::new("acknowledged", format!("{replica} answers {op} differently from its execution")))
+    /// Checks that an acknowledged command was applied, with the same reply.
+    pub(crate) fn check_acknowledgement(&self, replica: ReplicaId, op: OpId, reply: &Bytes) -> Result<(), Violation> {
+        match self.applied(op) {
+            None => Err(Violation::new("acknowledged", format!("{replica} acknowledged {op}, which was never applied"))),
+            Some(command) if command.reply != reply => {
+                Err(Violation::new("acknowledged", format!("{replica} answered {op} with a different reply than applying it gave")))
             }
             Some(_) => Ok(()),
         }
     }
 
-    /// A replica leads.
-    pub(crate) fn leads(&mut self, run: Run, lead: Lead) -> Result<(), Violation> {
+    /// Records a leader, and checks that no other process run led in the same term.
+    pub(crate) fn record_leader(&mut self, run: ProcessRun, lead: LeaderTerm) -> Result<(), Violation> {
         let first = *self.leaders.entry(lead).or_insert(run);
         if first == run {
             return Ok(());
         }
-        let ((first, boot), (replica, again), (epoch, ballot, _)) = (first, run, lead);
-        let message = format!("{first} in its run {boot} and {replica} in its run {again} both lead at {ballot} of epoch {}", epoch.0);
+        let ((first, boot), (replica, other_boot), (epoch, ballot, _)) = (first, run, lead);
+        let message = format!("{first} in run {boot} and {replica} in run {other_boot} both lead at ballot {ballot} of epoch {}", epoch.0);
         Err(Violation::new("two leaders", message))
     }
 
     /// Whether these chains are as long as any replica's.
-    pub(crate) fn complete(&self, chains: &BTreeMap<ChainId, Chain>) -> bool {
+    pub(crate) fn is_caught_up(&self, chains: &BTreeMap<ChainId, Chain>) -> bool {
         self.chains.iter().all(|(id, known)| chains.get(id).is_some_and(|chain| chain.count == known.len() as u64))
     }
 
-    /// Chains from a snapshot or from the disk must match what was applied.
+    /// Checks that chains loaded from a snapshot or from disk match the applied history.
     pub(crate) fn check_chains(&self, replica: ReplicaId, chains: &BTreeMap<ChainId, Chain>) -> Result<(), Violation> {
         for (id, chain) in chains.iter().filter(|(_, chain)| chain.count > 0) {
             let known = self.chains.get(id).and_then(|known| known.get(chain.count as usize - 1));
             if known != Some(&chain.hash) {
-                let message = format!("{replica} holds state of {} commands of chain {id} that were not executed so", chain.count);
+                let message =
+                    format!("{replica} holds state for {} commands of chain {id} that does not match the applied history", chain.count);
                 return Err(Violation::new("state", message));
             }
         }

@@ -1,21 +1,22 @@
 //! Checks a protocol's quorums exhaustively for one to nine voters.
 
-use super::Examination;
+use super::ConformanceSuite;
 use concur_core::{Phase, Protocol, QuorumSystem, ReplicaId, ReplicaSet};
 
-impl<P: Protocol> Examination<P> {
-    /// For 1 to 9 voters: all voters are a quorum and the empty set is not; a superset of a quorum is a quorum, and non-voters do not
-    /// count; every quorum that learns what was accepted intersects every quorum that accepts; and three or more voters tolerate the loss
-    /// of one.
+impl<P: Protocol> ConformanceSuite<P> {
+    /// Checks for 1 to 9 voters that:
+    /// - all voters are a quorum, and the empty set is not;
+    /// - a superset of a quorum is a quorum, and non-voters do not count;
+    /// - every prepare quorum intersects every accept quorum and every fast quorum;
+    /// - three or more voters tolerate one failure.
     pub fn quorums(&self) {
         for count in 1..=9 {
             let quorums = P::quorums(ReplicaSet::first(count));
-            if let Err(what) = looked_at(&quorums, count) {
-                self.broke(
+            if let Err(what) = check_quorum_system(&quorums, count) {
+                self.fail(
                     "quorums",
-                    &format!("among {count} voters, {what}"),
-                    "what one quorum decides the next must learn, so that they share a voter; and a group that stops when one voter does \
-                     is no better than that voter",
+                    &format!("with {count} voters, {what}"),
+                    "a later quorum must learn an earlier one's decisions, so they must share a voter; and a group that stops with one voter is no more available than that voter",
                     "see Protocol::quorums, and QuorumSystem::disjoint",
                 );
             }
@@ -23,41 +24,42 @@ impl<P: Protocol> Examination<P> {
     }
 }
 
-fn looked_at(quorums: &QuorumSystem, count: usize) -> Result<(), String> {
-    let everybody = ReplicaSet::first(count);
-    if quorums.voters != everybody {
-        return Err(format!("the quorum system is of {:?}", quorums.voters));
+fn check_quorum_system(quorums: &QuorumSystem, count: usize) -> Result<(), String> {
+    let voters = ReplicaSet::first(count);
+    if quorums.voters != voters {
+        return Err(format!("the quorum system has the voters {:?}", quorums.voters));
     }
-    let all: Vec<ReplicaSet> = (0..1_u64 << count).map(ReplicaSet).collect();
+    let subsets: Vec<ReplicaSet> = (0..1_u64 << count).map(ReplicaSet).collect();
     for phase in [Phase::Prepare, Phase::Accept, Phase::Fast] {
-        let is = |set: ReplicaSet| quorums.is_quorum(phase, set);
-        if !is(everybody) || is(ReplicaSet::EMPTY) {
-            return Err(format!("everybody is no quorum of {phase:?}, or nobody is one"));
+        let is_quorum = |set: ReplicaSet| quorums.is_quorum(phase, set);
+        if !is_quorum(voters) || is_quorum(ReplicaSet::EMPTY) {
+            return Err(format!("in {phase:?}, the set of all voters is not a quorum, or the empty set is one"));
         }
-        let outside = ReplicaId(40);
-        for &set in &all {
-            if is(set) != is(set.with(outside)) {
-                return Err(format!("who does not vote counts in {phase:?}, beside {set:?}"));
+        let non_voter = ReplicaId(40);
+        for &set in &subsets {
+            if is_quorum(set) != is_quorum(set.with(non_voter)) {
+                return Err(format!("a non-voter counts in {phase:?} when added to {set:?}"));
             }
-            if is(set) && everybody.iter().any(|id| !is(set.with(id))) {
-                return Err(format!("{set:?} is a quorum of {phase:?}, and with one more it is none"));
+            if is_quorum(set) && voters.iter().any(|id| !is_quorum(set.with(id))) {
+                return Err(format!("{set:?} is a quorum of {phase:?}, but one of its supersets is not"));
             }
         }
     }
-    for accepts in [Phase::Accept, Phase::Fast] {
+    for accept_phase in [Phase::Accept, Phase::Fast] {
         // Minimal quorums are enough: their supersets intersect whatever they intersect.
-        let smallest = |phase: Phase| {
-            let is = move |set: ReplicaSet| quorums.is_quorum(phase, set);
-            all.iter().copied().filter(move |&set| is(set) && set.iter().all(|id| !is(set.without(id))))
+        let minimal_quorums = |phase: Phase| {
+            let is_quorum = move |set: ReplicaSet| quorums.is_quorum(phase, set);
+            subsets.iter().copied().filter(move |&set| is_quorum(set) && set.iter().all(|id| !is_quorum(set.without(id))))
         };
-        let second: Vec<ReplicaSet> = smallest(accepts).collect();
-        let apart = smallest(Phase::Prepare).find_map(|a| Some((a, second.iter().find(|b| a.intersection(**b).is_empty())?)));
-        if let Some((a, b)) = apart {
-            return Err(format!("{a:?} is enough to prepare and {b:?} for {accepts:?}, and they do not meet"));
+        let accept_quorums: Vec<ReplicaSet> = minimal_quorums(accept_phase).collect();
+        let disjoint =
+            minimal_quorums(Phase::Prepare).find_map(|a| Some((a, accept_quorums.iter().find(|b| a.intersection(**b).is_empty())?)));
+        if let Some((a, b)) = disjoint {
+            return Err(format!("the prepare quorum {a:?} does not intersect the {accept_phase:?} quorum {b:?}"));
         }
     }
     match quorums.tolerates() {
-        0 if count >= 3 => Err("the loss of one may stop all".into()),
+        0 if count >= 3 => Err("a single failure can stop the group".into()),
         _ => Ok(()),
     }
 }

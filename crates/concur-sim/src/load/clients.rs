@@ -1,7 +1,7 @@
 //! The clients of a load, and the operations that they send.
 
 use crate::load::model::{Keys, Load};
-use crate::load::node::Turn;
+use crate::load::node::ResourceState;
 use bytes::Bytes;
 use concur_core::{Consistency, Footprint, Rng, Time, Wire};
 use concur_kv::{Command, Put, Query, RangeQuery};
@@ -9,96 +9,96 @@ use concur_replica::Request;
 use std::time::Duration;
 
 /// How many private keys each client has.
-const OWN_KEYS: u64 = 16;
-/// So long that no request times out in a run.
+const PRIVATE_KEYS: u64 = 16;
+/// Long enough that no request times out during a run.
 const TIMEOUT: Duration = Duration::from_secs(1 << 30);
 
-/// All clients and what they asked for.
+/// All clients and their operations.
 #[derive(Debug)]
-pub(super) struct Crowd {
-    /// By client, its place in [`Load::clients`].
+pub(super) struct ClientPool {
+    /// For each client, its index in [`Load::clients`].
     pub(super) groups: Vec<usize>,
     pub(super) operations: Vec<Operation>,
-    /// By client, how many replicas it has turned away from, because they did not answer.
-    pub(super) turned: Vec<usize>,
+    /// For each client, how often it has failed over from an unresponsive replica.
+    pub(super) failovers: Vec<usize>,
     /// By group, how many operations are unanswered.
     pub(super) outstanding: Vec<usize>,
     keys: Keys,
     conflicting_clients: f64,
     /// By popularity, the share of the operations that goes to that shared key or a more popular one.
-    shares: Vec<f64>,
+    cumulative_shares: Vec<f64>,
     value: Bytes,
     rng: Rng,
 }
 
-/// The one program that runs all clients, where it needs a processor of the replicas' machine.
+/// The process that runs all clients, if it shares the CPUs of the replicas' machine.
 #[derive(Debug, Default)]
-pub(super) struct Program {
-    /// Answers that came: the operation, who answered, and whether it was done.
-    pub(super) came: Vec<(usize, usize, bool)>,
-    /// Those that it handles.
-    pub(super) handled: Vec<(usize, usize, bool)>,
-    pub(super) turn: Turn,
-    /// How long it worked in the measured time.
-    pub(super) worked: Duration,
+pub(super) struct LoadGenerator {
+    /// Replies that have arrived: the operation, the replica that replied, and whether it succeeded.
+    pub(super) arrived: Vec<(usize, usize, bool)>,
+    /// The replies that it is processing.
+    pub(super) in_progress: Vec<(usize, usize, bool)>,
+    pub(super) cpu_state: ResourceState,
+    /// Its CPU time during the measurement.
+    pub(super) busy_time: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Operation {
     pub(super) client: usize,
-    /// When it was asked first.
-    pub(super) asked: Time,
-    /// How often it was asked, and which replica last.
+    /// When it was first sent.
+    pub(super) started_at: Time,
+    /// The number of attempts, and the replica of the last one.
     pub(super) attempts: u32,
-    pub(super) at: usize,
+    pub(super) replica: usize,
     pub(super) answered: bool,
     pub(super) read: bool,
     key: u64,
 }
 
-impl Crowd {
+impl ClientPool {
     pub(super) fn new(load: &Load, rng: Rng) -> Self {
         let groups: Vec<usize> = load.clients.iter().enumerate().flat_map(|(group, clients)| vec![group; clients.count]).collect();
         let mut sum = 0.0;
-        let mut shares: Vec<f64> = (1..=load.keys.shared).map(|rank| (rank as f64).powf(-load.keys.skew)).collect();
-        for share in &mut shares {
+        let mut cumulative_shares: Vec<f64> = (1..=load.keys.shared).map(|rank| (rank as f64).powf(-load.keys.skew)).collect();
+        for share in &mut cumulative_shares {
             sum += *share;
             *share = sum;
         }
-        shares.iter_mut().for_each(|share| *share /= sum);
-        let turned = vec![0; groups.len()];
+        cumulative_shares.iter_mut().for_each(|share| *share /= sum);
+        let failovers = vec![0; groups.len()];
         Self {
             groups,
             operations: Vec::new(),
-            turned,
+            failovers,
             outstanding: vec![0; load.clients.len()],
             conflicting_clients: load.conflicting_clients,
             keys: load.keys,
-            shares,
+            cumulative_shares,
             value: vec![b'.'; load.value_bytes].into(),
             rng,
         }
     }
 
-    /// A client begins an operation. Returns its number.
+    /// Begins an operation of a client, and returns its number.
     pub(super) fn begin(&mut self, client: usize, now: Time, reads: f64) -> usize {
-        let read = reads > 0.0 && self.share() < reads;
-        let key = self.key(client);
+        let read = reads > 0.0 && self.random_fraction() < reads;
+        let key = self.choose_key(client);
         self.outstanding[self.groups[client]] += 1;
-        self.operations.push(Operation { client, asked: now, attempts: 0, at: 0, answered: false, read, key });
+        self.operations.push(Operation { client, started_at: now, attempts: 0, replica: 0, answered: false, read, key });
         self.operations.len() - 1
     }
 
-    /// The next client of the same group, all in turn.
-    pub(super) fn next(&self, client: usize) -> usize {
+    /// The next client of the same group, in round-robin order.
+    pub(super) fn next_in_group(&self, client: usize) -> usize {
         let group = self.groups[client];
         let next = client + 1;
         if self.groups.get(next) == Some(&group) { next } else { self.groups.partition_point(|&other| other < group) }
     }
 
-    /// How long it is until the next operation of clients that begin so many in a second at random moments.
-    pub(super) fn pause(&mut self, rate: f64) -> Duration {
-        Duration::from_secs_f64((-(1.0 - self.share()).ln() / rate).min(1e9))
+    /// The time until the next arrival of a Poisson process with `rate` operations per second.
+    pub(super) fn arrival_interval(&mut self, rate: f64) -> Duration {
+        Duration::from_secs_f64((-(1.0 - self.random_fraction()).ln() / rate).min(1e9))
     }
 
     /// The request for an operation, and its size in bytes.
@@ -119,23 +119,23 @@ impl Crowd {
         (Request::Read { consistency, footprint: Footprint::read(key), query: Some(query), timeout: TIMEOUT }, bytes)
     }
 
-    /// A number from 0 up to but not including 1.
-    fn share(&mut self) -> f64 {
+    /// A uniform random number in `[0, 1)`.
+    fn random_fraction(&mut self) -> f64 {
         (self.rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// The hot key is 0, those that are shared follow, and those of clients are far above.
-    fn key(&mut self, client: usize) -> u64 {
-        // The conflicting clients are spread evenly over all.
+    /// Chooses a key. The hot key is 0, the shared keys follow, and the clients' private keys are far above them.
+    fn choose_key(&mut self, client: usize) -> u64 {
+        // The conflicting clients are spread evenly among all clients.
         let conflicting_among = |clients: usize| (clients as f64 * self.conflicting_clients).round();
         let is_conflicting = conflicting_among(client + 1) > conflicting_among(client);
         if is_conflicting || (self.keys.hot_per_million > 0 && self.rng.chance(self.keys.hot_per_million)) {
             return 0;
         }
-        if self.shares.is_empty() {
-            return (client as u64 + 1) << 32 | (self.operations.len() as u64 % OWN_KEYS);
+        if self.cumulative_shares.is_empty() {
+            return (client as u64 + 1) << 32 | (self.operations.len() as u64 % PRIVATE_KEYS);
         }
-        let share = self.share();
-        1 + self.shares.partition_point(|&up_to| up_to <= share).min(self.shares.len() - 1) as u64
+        let share = self.random_fraction();
+        1 + self.cumulative_shares.partition_point(|&up_to| up_to <= share).min(self.cumulative_shares.len() - 1) as u64
     }
 }

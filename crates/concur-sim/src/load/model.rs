@@ -1,60 +1,60 @@
-//! What a load is and what is measured, as plain data.
+//! The inputs and results of a load simulation, as plain data.
 
 use concur_core::{Level, Strategy};
 use concur_kv::Ordering;
 use std::time::Duration;
 
-/// A system and what its clients do, as data. All times are virtual. The same value gives the same result.
+/// A system and its workload. All times are virtual, and equal loads give equal results.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// How the replicas decide.
+    /// The consensus protocol.
     pub strategy: Strategy,
-    /// The round trips between places, and on the diagonal those within a place. Half of one is the way of a message.
+    /// The round trips between places; the diagonal has those within a place. A message takes half a round trip.
     pub round_trips: Vec<Vec<Duration>>,
     /// The place of each replica, by its number: at most [`REPLICAS_MAX`].
     pub replicas: Vec<usize>,
     /// The sizes of the quorums of phase 1, phase 2 and a fast round; `None` means the strategy's own.
     pub quorums: Option<(usize, usize, usize)>,
-    /// The replica that leads from the beginning. `None` means whoever is elected; a strategy without a leader ignores it.
+    /// The initial leader. With `None` a leader is elected; a leaderless strategy ignores it.
     pub leader: Option<usize>,
-    /// Whether all commands are ordered, or only those that touch the same key. A strategy that orders everything does so anyway.
+    /// Whether all commands are ordered, or only those on the same key. A totally ordered strategy always orders all.
     pub ordering: Ordering,
-    /// Whether a message for a quorum goes only to one at first.
+    /// Whether a message goes only to a quorum at first, instead of to all voters.
     pub thrifty: bool,
     /// The clients and their operations.
     pub clients: Vec<Clients>,
-    /// Which keys they touch.
+    /// The key distribution.
     pub keys: Keys,
-    /// The size of what is written.
+    /// The size of each written value.
     pub value_bytes: usize,
-    /// What work takes.
+    /// The processing costs.
     pub cost: Cost,
-    /// All replicas share one processor with so many cores, one disk, and no network card, and so do the clients, which are one program with one
-    /// thread: a laptop, or a test machine. `None` gives each replica a machine of its own.
+    /// If set, all replicas and a single-threaded load generator share one machine with this many cores, one disk and no network card, as
+    /// on a laptop or a test machine. `None` gives each replica its own machine.
     pub one_machine: Option<usize>,
-    /// What goes wrong.
-    pub troubles: Vec<Trouble>,
-    /// How long the clients work before it is measured.
+    /// The faults to inject.
+    pub troubles: Vec<LoadFault>,
+    /// How long the clients run before the measurement begins.
     pub warm_up: Duration,
-    /// How long it is measured after that.
+    /// The duration of the measurement.
     pub lasts: Duration,
-    /// After so many measured answers the run ends early.
+    /// The run ends early after this many measured replies.
     pub answers_max: usize,
-    /// How many undecided batches a replica may have; `None` means the default of a replica.
+    /// The most undecided batches per replica; `None` means the replica's default.
     pub batches_in_flight_max: Option<usize>,
-    /// How many commands a batch may hold; `None` means the default of a replica.
+    /// The most commands per batch; `None` means the replica's default.
     pub batch_commands_max: Option<usize>,
     /// The election timeout.
     pub election: Duration,
-    /// The interval of heartbeats.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// The way of a message takes up to so much longer. Messages between two replicas stay in order.
+    /// The largest random delay that is added to a message. Messages between two replicas stay in order.
     pub jitter: Duration,
-    /// Everything random follows from it.
+    /// The seed of all randomness.
     pub seed: u64,
-    /// Whether the messages between replicas are recorded in [`Measured::messages`].
+    /// Whether the messages between replicas are recorded in [`LoadResult::messages`].
     pub record: bool,
-    /// The bytes a second that the link from one place to another carries. 0, or no entry, is unlimited.
+    /// The bandwidth from each place to each other, in bytes per second. 0, or no entry, is unlimited.
     pub bandwidths: Vec<Vec<u64>>,
     /// Turns the reads of [`Level::Eventual`] into bounded reads with this staleness.
     pub staleness_bound: Option<Duration>,
@@ -64,24 +64,24 @@ pub struct Load {
     pub cycle_min: Duration,
     /// How many operations of one [`Clients`] may be unanswered in an open loop. Further ones are dropped, as a full queue rejects them.
     pub outstanding_max: usize,
-    /// After so many events the run ends early.
+    /// The run ends early after this many events.
     pub events_max: u64,
 }
 
 /// The most replicas of a [`Load`].
 pub const REPLICAS_MAX: usize = 13;
 
-/// Clients at one place. Each asks the nearest replica that lives and can be reached, those at one distance by turns.
+/// The clients at one place. Each uses the nearest live and reachable replica; clients are spread over equally near replicas.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Clients {
-    /// Where they are.
+    /// Their place.
     pub place: usize,
-    /// How many.
+    /// The number of clients.
     pub count: usize,
-    /// They ask this replica only.
+    /// If set, they use only this replica.
     pub via: Option<usize>,
-    /// How many operations all of them together begin in a second, at random moments and whether or not earlier ones were answered (an open
-    /// loop). `None`: each begins its next operation when the last is answered (a closed loop).
+    /// Their combined operations per second, with random arrivals that do not wait for replies (an open loop). With `None`, each client
+    /// begins its next operation when the previous one completes (a closed loop).
     pub rate: Option<f64>,
     /// The share of reads among the operations, from 0 to 1.
     pub reads: f64,
@@ -89,131 +89,131 @@ pub struct Clients {
     pub level: Level,
 }
 
-/// Which keys operations touch.
+/// The distribution of operations over keys.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Keys {
-    /// Of a million operations, so many touch one key that everybody uses.
+    /// The operations per million that use a single hot key.
     pub hot_per_million: u32,
-    /// The others touch so many keys that all clients share; 0: keys that only the client itself uses.
+    /// The number of keys that all clients share for the other operations; with 0, each client uses private keys.
     pub shared: usize,
-    /// How unevenly shared keys are used: the k-th most popular in proportion to 1/k^skew (Zipf's law). 0: all alike.
+    /// The Zipf exponent of the shared keys: the k-th most popular is used in proportion to 1/k^skew. 0 is uniform.
     pub skew: f64,
 }
 
-/// What work takes, in nanoseconds. The default is nothing, so that only distance counts; [`Cost::machine`] is a common machine, and a
-/// [`FittedCost`](super::FittedCost) one of your own.
+/// Processing costs in nanoseconds. The default is zero, so that only network delay counts. [`Cost::machine`] describes a typical machine,
+/// and a [`FittedCost`](super::FittedCost) your own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cost {
-    /// A step of a replica, whatever it does.
+    /// The fixed cost of a replica's step.
     pub step: u64,
     /// Each message from another replica.
     pub message_in: u64,
-    /// Each message to other replicas, to however many.
+    /// Each outgoing message, regardless of its number of recipients.
     pub message_out: u64,
-    /// Each replica that such a message goes to.
+    /// Each recipient of an outgoing message.
     pub send: u64,
-    /// Each request of a client, with its answer.
+    /// Each client request, including its reply.
     pub request: u64,
     /// Each command that is applied.
     pub apply: u64,
-    /// Each KiB that comes or goes, in messages, requests and answers.
+    /// Each KiB received or sent, in messages, requests and replies.
     pub kib: u64,
     /// Each sync of a disk.
     pub sync: u64,
-    /// Each KiB that it makes durable.
+    /// Each KiB that a sync makes durable.
     pub sync_kib: u64,
     /// Each KiB that leaves through a network card.
     pub card_kib: u64,
-    /// Each time that the clients' program wakes up, if it shares the replicas' machine.
+    /// Each wake-up of the load generator, if it shares the replicas' machine.
     pub client_step: u64,
-    /// Each operation there.
+    /// Each operation in the load generator.
     pub client: u64,
 }
 
-/// Something that goes wrong for a while. `from` counts from the moment when the clients begin.
+/// A temporary fault. `from` is relative to the moment when the clients start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Trouble {
-    /// These replicas lose power, and start again from their disks. Nobody is told: the other replicas, and the clients that wait for an
-    /// answer, notice after an election timeout.
+pub enum LoadFault {
+    /// These replicas lose power and later restart from their disks. There is no notification: the other replicas and any waiting clients
+    /// notice after an election timeout.
     Down {
         /// The replicas that go down.
         replicas: Vec<usize>,
-        /// From when on.
+        /// The start of the fault.
         from: Duration,
-        /// For how long.
+        /// Its duration.
         lasts: Duration,
     },
     /// A replica's syncs take longer.
     SlowDisk {
         /// The slow replica.
         replica: usize,
-        /// So many times as long.
+        /// The slowdown factor.
         factor: u32,
-        /// From when on.
+        /// The start of the fault.
         from: Duration,
-        /// For how long.
+        /// Its duration.
         lasts: Duration,
     },
     /// A replica's steps take longer.
     SlowProcessor {
         /// The slow replica.
         replica: usize,
-        /// So many times as long.
+        /// The slowdown factor.
         factor: u32,
-        /// From when on.
+        /// The start of the fault.
         from: Duration,
-        /// For how long.
+        /// Its duration.
         lasts: Duration,
     },
-    /// No message arrives that leaves one of two places for the other.
+    /// All messages between two places are lost, in both directions.
     Cut {
         /// The two places.
         places: (usize, usize),
-        /// From when on.
+        /// The start of the fault.
         from: Duration,
-        /// For how long.
+        /// Its duration.
         lasts: Duration,
     },
 }
 
-/// What a run measured.
+/// The measurements of a load simulation.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Measured {
-    /// The operations that began after the warm-up and were answered before the end, in the order of their answers.
+pub struct LoadResult {
+    /// The operations that began after the warm-up and completed before the end, in order of completion.
     pub answers: Vec<Answer>,
-    /// How many operations began after the warm-up and were not answered before the end. In a closed loop that is about one for each client;
-    /// more in an open loop say that it was offered more than it serves.
+    /// The number of operations that began after the warm-up and did not complete. A closed loop leaves about one per client; more in an
+    /// open loop indicate overload.
     pub unanswered: usize,
-    /// How many answers came in a second after the warm-up.
+    /// Completed operations per second after the warm-up.
     pub throughput: f64,
-    /// How long was measured: less than [`Load::lasts`] if there were [`Load::answers_max`] answers before.
+    /// The duration of the measurement. It is less than [`Load::lasts`] if [`Load::answers_max`] was reached first.
     pub lasted: Duration,
-    /// Who led at the end, if somebody did.
+    /// The leader at the end, if there was one.
     pub leader: Option<usize>,
-    /// For each replica, which share of the measured time its thread worked.
+    /// The utilisation of each replica's thread during the measurement.
     pub busy: Vec<f64>,
-    /// The same for the clients' program, if it shares the replicas' machine.
+    /// The utilisation of the load generator, if it shares the replicas' machine.
     pub clients_busy: f64,
-    /// How many bytes went from each place to each other in the measured time, those of clients included.
+    /// The bytes sent from each place to each other during the measurement, including client traffic.
     pub bytes: Vec<Vec<u64>>,
-    /// The messages between replicas in the measured time, if [`Load::record`] asks for them.
-    pub messages: Vec<Sent>,
-    /// How many events the run took: what it cost to simulate.
+    /// The messages between replicas during the measurement, if [`Load::record`] is set.
+    pub messages: Vec<MessageRecord>,
+    /// The number of simulated events, which measures the cost of the simulation.
     pub events: u64,
 }
 
-/// An operation that was answered.
+/// A completed operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Answer {
     /// The client's place.
     pub place: usize,
-    /// The client's number among all, in the order of [`Load::clients`].
+    /// The client's index among all clients, in the order of [`Load::clients`].
     pub client: usize,
-    /// Whether it read.
+    /// Whether it was a read.
     pub read: bool,
-    /// When it was asked first, since the clients began.
+    /// When it was first sent, relative to the clients' start.
     pub asked: Duration,
-    /// How long the client waited.
+    /// Its latency.
     pub took: Duration,
     /// The replica that answered.
     pub by: usize,
@@ -221,26 +221,26 @@ pub struct Answer {
 
 /// A message between replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sent {
+pub struct MessageRecord {
     /// The sender.
     pub from: usize,
     /// The receiver.
     pub to: usize,
-    /// When it left, since the clients began.
+    /// When it was sent, relative to the clients' start.
     pub left: Duration,
     /// When it arrived.
     pub arrived: Duration,
-    /// What kind of message it is, in one word.
+    /// The message's kind, in one word.
     pub what: String,
     /// Its size.
     pub bytes: usize,
 }
 
-/// A load that cannot be run, and why.
+/// The reason why a load cannot be simulated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct LoadError {
-    /// What is wrong, and what to do.
+    /// The problem and its remedy.
     pub what: String,
 }
 
@@ -251,7 +251,7 @@ impl LoadError {
 }
 
 impl Load {
-    /// A replica and a client that writes all the time at each place, and nothing but distance that takes time.
+    /// A load with one replica and one closed-loop writer at each place, in which only network delay takes time.
     pub fn new(strategy: Strategy, round_trips: Vec<Vec<Duration>>) -> Self {
         let places = 0..round_trips.len();
         Self {
@@ -289,7 +289,7 @@ impl Load {
 }
 
 impl Clients {
-    /// Clients at a place that write all the time, each one operation after the other.
+    /// Closed-loop writers at a place.
     pub fn at(place: usize, count: usize) -> Self {
         Self { place, count, via: None, rate: None, reads: 0.0, level: Level::Strong }
     }

@@ -1,170 +1,177 @@
-//! Requests and answers between clients and replicas. If either is lost, the client retries after an election timeout. Where links may be
-//! cut, a reachable replica need not reach the others, so a client that has waited two timeouts turns to the next replica.
+//! Requests and replies between clients and replicas. If either is lost, the client retries after an election timeout. With partitions, a
+//! reachable replica may be unable to reach the others, so a client that has waited two timeouts fails over to the next replica.
 
 use crate::load::clients::Operation;
-use crate::load::model::{Answer, Trouble};
-use crate::load::node::Turn;
-use crate::load::system::{System, Thing};
+use crate::load::model::{Answer, LoadFault};
+use crate::load::node::ResourceState;
+use crate::load::simulation::{Event, Simulation};
 use concur_core::Time;
-use concur_replica::{Event, Refused, Reply, Token};
+use concur_replica::{Event as ReplicaEvent, Refused, Reply, Token};
 use std::time::Duration;
 
-impl System<'_> {
+impl Simulation<'_> {
     pub(super) fn begin_operation(&mut self, client: usize) {
-        let reads = self.load.clients[self.crowd.groups[client]].reads;
-        let operation = self.crowd.begin(client, self.now, reads);
-        self.ask(operation);
+        let reads = self.load.clients[self.pool.groups[client]].reads;
+        let operation = self.pool.begin(client, self.now, reads);
+        self.send_request(operation);
     }
 
-    /// The next operation of clients that do not wait for answers.
-    pub(super) fn come(&mut self, client: usize, after: Time) {
-        let rate = self.load.clients[self.crowd.groups[client]].rate;
-        let pause = self.crowd.pause(rate.expect("only those come that have a rate"));
-        self.at(after + pause, Thing::Come { client });
+    /// Schedules the next arrival of an open-loop client group.
+    pub(super) fn schedule_arrival(&mut self, client: usize, after: Time) {
+        let rate = self.load.clients[self.pool.groups[client]].rate;
+        let interval = self.pool.arrival_interval(rate.expect("open-loop clients have a rate"));
+        self.schedule_at(after + interval, Event::Arrival { client });
     }
 
-    pub(super) fn ask_again(&mut self, operation: usize, attempt: u32) {
-        let Operation { answered, attempts, .. } = self.crowd.operations[operation];
+    pub(super) fn retry_operation(&mut self, operation: usize, attempt: u32) {
+        let Operation { answered, attempts, .. } = self.pool.operations[operation];
         if !answered && attempts == attempt {
-            if self.may_be_cut() {
-                self.crowd.turned[self.crowd.operations[operation].client] += 1;
+            if self.has_partition_fault() {
+                self.pool.failovers[self.pool.operations[operation].client] += 1;
             }
-            self.ask(operation);
+            self.send_request(operation);
         }
     }
 
-    /// A client sends its request to the nearest replica, or to the one that it is bound to.
-    fn ask(&mut self, operation: usize) {
-        let client = self.crowd.operations[operation].client;
-        let clients = &self.load.clients[self.crowd.groups[client]];
-        let to = clients.via.or_else(|| self.nearest(clients.place, client));
-        let asked = &mut self.crowd.operations[operation];
+    /// Sends a client's request to the nearest replica, or to the one that the client is pinned to.
+    fn send_request(&mut self, operation: usize) {
+        let client = self.pool.operations[operation].client;
+        let clients = &self.load.clients[self.pool.groups[client]];
+        let to = clients.via.or_else(|| self.nearest_replica(clients.place, client));
+        let asked = &mut self.pool.operations[operation];
         asked.attempts += 1;
-        asked.at = to.unwrap_or_default();
-        let way = to.and_then(|to| Some((to, self.way(clients.place, self.nodes[to].place)?)));
-        match way {
-            Some((to, way)) => {
-                let bytes = if self.crowd.operations[operation].read { 0 } else { self.load.value_bytes };
-                let left = self.transmit(clients.place, self.nodes[to].place, bytes, self.now);
-                self.at(left + way, Thing::Request { to, operation });
-                if self.may_be_cut() {
-                    let attempt = self.crowd.operations[operation].attempts;
-                    self.at(self.now + self.load.election * 2, Thing::Again { operation, attempt });
+        asked.replica = to.unwrap_or_default();
+        let delay = to.and_then(|to| Some((to, self.one_way_delay(clients.place, self.nodes[to].place)?)));
+        match delay {
+            Some((to, delay)) => {
+                let bytes = if self.pool.operations[operation].read { 0 } else { self.load.value_bytes };
+                let sent_at = self.transmit(clients.place, self.nodes[to].place, bytes, self.now);
+                self.schedule_at(sent_at + delay, Event::Request { to, operation });
+                if self.has_partition_fault() {
+                    let attempt = self.pool.operations[operation].attempts;
+                    self.schedule_at(self.now + self.load.election * 2, Event::Retry { operation, attempt });
                 }
             }
-            None => self.lose(operation),
+            None => self.schedule_retry(operation),
         }
     }
 
-    /// The nearest replica that lives and can be reached. Clients take turns among those at one distance.
-    fn nearest(&self, place: usize, client: usize) -> Option<usize> {
-        let lives = |&replica: &usize| self.nodes[replica].process.is_some() && !self.is_cut(place, self.nodes[replica].place);
+    /// The nearest live and reachable replica. Clients are spread over equally near replicas.
+    fn nearest_replica(&self, place: usize, client: usize) -> Option<usize> {
+        let is_available = |&replica: &usize| self.nodes[replica].process.is_some() && !self.is_cut(place, self.nodes[replica].place);
         let distance = |replica: usize| self.load.round_trips[place][self.nodes[replica].place];
-        if self.crowd.turned[client] > 0 {
-            let mut all: Vec<usize> = (0..self.nodes.len()).filter(lives).collect();
+        if self.pool.failovers[client] > 0 {
+            let mut all: Vec<usize> = (0..self.nodes.len()).filter(is_available).collect();
             all.sort_by_key(|&replica| distance(replica));
-            return all.get(self.crowd.turned[client] % all.len().max(1)).copied();
+            return all.get(self.pool.failovers[client] % all.len().max(1)).copied();
         }
-        let least = (0..self.nodes.len()).filter(lives).map(distance).min()?;
-        let mut near = (0..self.nodes.len()).filter(lives).filter(|&replica| distance(replica) == least);
+        let least = (0..self.nodes.len()).filter(is_available).map(distance).min()?;
+        let mut near = (0..self.nodes.len()).filter(is_available).filter(|&replica| distance(replica) == least);
         let count = near.clone().count();
         near.nth(client % count)
     }
 
-    fn may_be_cut(&self) -> bool {
-        self.load.troubles.iter().any(|trouble| matches!(trouble, Trouble::Cut { .. }))
+    fn has_partition_fault(&self) -> bool {
+        self.load.troubles.iter().any(|fault| matches!(fault, LoadFault::Cut { .. }))
     }
 
-    /// Nobody will answer: the client notices after an election timeout.
-    pub(super) fn lose(&mut self, operation: usize) {
-        let attempt = self.crowd.operations[operation].attempts;
-        self.at(self.now + self.load.election, Thing::Again { operation, attempt });
+    /// Schedules the retry of a lost request, which the client notices after an election timeout.
+    pub(super) fn schedule_retry(&mut self, operation: usize) {
+        let attempt = self.pool.operations[operation].attempts;
+        self.schedule_at(self.now + self.load.election, Event::Retry { operation, attempt });
     }
 
-    /// A request arrives at a replica.
-    pub(super) fn request(&mut self, to: usize, operation: usize) {
+    /// Handles a request that arrives at a replica.
+    pub(super) fn handle_request(&mut self, to: usize, operation: usize) {
         if self.nodes[to].process.is_none() {
-            return self.lose(operation);
+            return self.schedule_retry(operation);
         }
-        let (request, bytes) = self.crowd.request(operation, self.load);
-        let client = self.crowd.operations[operation].client;
-        self.count(self.load.clients[self.crowd.groups[client]].place, self.nodes[to].place, bytes);
-        let process = self.nodes[to].process.as_mut().expect("it runs");
-        process.requests.push_back((Event::Request { token: Token(operation as u64), request }, bytes));
-        self.offered(to);
+        let (request, bytes) = self.pool.request(operation, self.load);
+        let client = self.pool.operations[operation].client;
+        self.count_bytes(self.load.clients[self.pool.groups[client]].place, self.nodes[to].place, bytes);
+        let process = self.nodes[to].process.as_mut().expect("the process is running");
+        process.requests.push_back((ReplicaEvent::Request { token: Token(operation as u64), request }, bytes));
+        self.notify_input(to);
     }
 
-    /// A replica answers.
-    pub(super) fn reply(&mut self, by: usize, Token(operation): Token, result: &Result<Reply, Refused>) {
+    /// Sends a replica's reply to the client.
+    pub(super) fn send_reply(&mut self, replica: usize, Token(operation): Token, result: &Result<Reply, Refused>) {
         let operation = operation as usize;
-        let client = self.crowd.operations[operation].client;
-        let (place, home) = (self.load.clients[self.crowd.groups[client]].place, self.nodes[by].place);
+        let client = self.pool.operations[operation].client;
+        let (place, home) = (self.load.clients[self.pool.groups[client]].place, self.nodes[replica].place);
         let bytes = result.as_ref().map_or(0, |reply| reply.body.len());
-        let left = self.leave(by, bytes);
-        let left = self.transmit(home, place, bytes, left);
-        self.count(home, place, bytes);
-        match self.way(home, place) {
-            Some(way) => self.at(left + way, Thing::Answer { operation, by, done: result.is_ok() }),
-            None => self.lose(operation),
+        let sent_at = self.pass_network_card(replica, bytes);
+        let sent_at = self.transmit(home, place, bytes, sent_at);
+        self.count_bytes(home, place, bytes);
+        match self.one_way_delay(home, place) {
+            Some(delay) => self.schedule_at(sent_at + delay, Event::Reply { operation, by: replica, done: result.is_ok() }),
+            None => self.schedule_retry(operation),
         }
     }
 
-    /// An answer arrives at the clients' program, which handles it as soon as it has a processor. On the processor it is the one after the
-    /// replicas.
-    pub(super) fn arrive_at_program(&mut self, operation: usize, by: usize, done: bool) {
-        self.program.came.push((operation, by, done));
-        self.wake_program();
-        self.work(0);
+    /// Queues a reply at the load generator, which processes it once it gets a CPU. In the CPU queue, the generator has the index after the
+    /// last replica.
+    pub(super) fn queue_at_generator(&mut self, operation: usize, replica: usize, succeeded: bool) {
+        self.generator.arrived.push((operation, replica, succeeded));
+        self.wake_generator();
+        self.dispatch(0);
     }
 
-    fn wake_program(&mut self) {
-        if self.program.turn == Turn::Idle && !self.program.came.is_empty() {
-            self.program.turn = Turn::Waits;
-            self.machines[0].processor.ask(self.nodes.len());
+    fn wake_generator(&mut self) {
+        if self.generator.cpu_state == ResourceState::Idle && !self.generator.arrived.is_empty() {
+            self.generator.cpu_state = ResourceState::Queued;
+            self.machines[0].processor.enqueue(self.nodes.len());
         }
     }
 
-    /// The clients' program handles what came, and asks again when that is done.
-    pub(super) fn handle_answers(&mut self) {
-        self.program.handled = std::mem::take(&mut self.program.came);
-        self.program.turn = Turn::Works;
-        self.machines[0].processor.begin();
-        let took = self.load.cost.client_step + self.load.cost.client * self.program.handled.len() as u64;
-        let took = Duration::from_nanos(took);
-        self.program.worked += self.measured_part(took);
-        self.at(self.now + took, Thing::Handled);
+    /// Starts processing the replies that have arrived. The next requests are sent when that finishes.
+    pub(super) fn start_generator_step(&mut self) {
+        self.generator.in_progress = std::mem::take(&mut self.generator.arrived);
+        self.generator.cpu_state = ResourceState::Active;
+        self.machines[0].processor.acquire();
+        let duration = self.load.cost.client_step + self.load.cost.client * self.generator.in_progress.len() as u64;
+        let duration = Duration::from_nanos(duration);
+        self.generator.busy_time += self.measured_part(duration);
+        self.schedule_at(self.now + duration, Event::GeneratorDone);
     }
 
-    pub(super) fn handled(&mut self) {
-        self.machines[0].processor.end();
-        self.program.turn = Turn::Idle;
-        for (operation, by, done) in std::mem::take(&mut self.program.handled) {
-            self.answer(operation, by, done);
+    pub(super) fn finish_generator_step(&mut self) {
+        self.machines[0].processor.release();
+        self.generator.cpu_state = ResourceState::Idle;
+        for (operation, replica, succeeded) in std::mem::take(&mut self.generator.in_progress) {
+            self.handle_reply(operation, replica, succeeded);
         }
-        self.wake_program();
-        self.work(0);
+        self.wake_generator();
+        self.dispatch(0);
     }
 
-    /// An answer arrives at its client.
-    pub(super) fn answer(&mut self, operation: usize, by: usize, done: bool) {
-        let Operation { client, asked, answered, read, .. } = self.crowd.operations[operation];
+    /// Handles a reply that arrives at its client.
+    pub(super) fn handle_reply(&mut self, operation: usize, replica: usize, succeeded: bool) {
+        let Operation { client, started_at, answered, read, .. } = self.pool.operations[operation];
         if answered {
-            return; // It was asked twice.
+            return; // A duplicate reply to a retried request.
         }
-        if !done {
-            return self.lose(operation);
+        if !succeeded {
+            return self.schedule_retry(operation);
         }
-        self.crowd.operations[operation].answered = true;
-        self.crowd.outstanding[self.crowd.groups[client]] -= 1;
-        let clients = &self.load.clients[self.crowd.groups[client]];
-        self.answered += u64::from(self.measures());
-        if asked >= self.measured_from {
-            let answer = Answer { place: clients.place, client, read, asked: asked.since(self.begins_at), took: self.now.since(asked), by };
-            self.measured.answers.push(answer);
+        self.pool.operations[operation].answered = true;
+        self.pool.outstanding[self.pool.groups[client]] -= 1;
+        let clients = &self.load.clients[self.pool.groups[client]];
+        self.completed += u64::from(self.is_measuring());
+        if started_at >= self.measured_from {
+            let answer = Answer {
+                place: clients.place,
+                client,
+                read,
+                asked: started_at.since(self.begins_at),
+                took: self.now.since(started_at),
+                by: replica,
+            };
+            self.result.answers.push(answer);
         }
-        match asked + self.load.cycle_min {
+        match started_at + self.load.cycle_min {
             _ if clients.rate.is_some() => {}
-            next if next > self.now => self.at(next, Thing::Begin { client }),
+            next if next > self.now => self.schedule_at(next, Event::StartOperation { client }),
             _ => self.begin_operation(client),
         }
     }

@@ -1,20 +1,20 @@
-//! The state machine of a replica under load: the real store, which counts what it applies.
+//! The state machine of a load simulation: the real store, with a counter of applied commands.
 
 use bytes::Bytes;
-use concur_core::{At, Change, Corrupt, Footprint, StateMachine};
+use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
 use concur_kv::{Config, Kv, Ordering};
 
-pub(super) struct Store {
+pub(super) struct CountingStore {
     kv: Kv,
-    /// Whether anybody will read its durable form, which costs as much as applying.
-    kept: bool,
-    /// How many commands were applied since somebody looked.
+    /// Whether the stored state will ever be read. Maintaining it costs as much as applying.
+    is_persistent: bool,
+    /// The number of commands applied since the last `take_applied`.
     applied: std::cell::Cell<u64>,
 }
 
-impl Store {
-    pub(super) fn new(ordering: Ordering, kept: bool) -> Self {
-        Self { kv: Kv::new(Config { ordering, ..Config::default() }), kept, applied: std::cell::Cell::new(0) }
+impl CountingStore {
+    pub(super) fn new(ordering: Ordering, is_persistent: bool) -> Self {
+        Self { kv: Kv::new(Config { ordering, ..Config::default() }), is_persistent, applied: std::cell::Cell::new(0) }
     }
 
     pub(super) fn take_applied(&self) -> u64 {
@@ -22,12 +22,12 @@ impl Store {
     }
 }
 
-impl StateMachine for Store {
+impl StateMachine for CountingStore {
     fn footprint(&self, command: &[u8]) -> Footprint {
         self.kv.footprint(command)
     }
 
-    fn apply(&mut self, command: &Bytes, at: &At) -> Bytes {
+    fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes {
         self.applied.set(self.applied.get() + 1);
         self.kv.apply(command, at)
     }
@@ -46,7 +46,7 @@ impl StateMachine for Store {
 
     fn changes(&mut self) -> Vec<Change> {
         let changes = StateMachine::changes(&mut self.kv);
-        if self.kept { changes } else { Vec::new() }
+        if self.is_persistent { changes } else { Vec::new() }
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {

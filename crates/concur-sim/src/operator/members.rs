@@ -1,194 +1,195 @@
-//! An operator looks after its group's members: it starts added machines, stops removed ones for good, and rebuilds members whose disks
-//! were lost.
+//! An operator's maintenance of its group: it starts added machines, retires removed ones, and rebuilds members whose disks were lost.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
 use crate::world::World;
-use crate::world::events::Thing;
+use crate::world::events::Event;
 use crate::world::group::Group;
-use crate::world::local::Local;
-use crate::world::roster::changes;
+use crate::world::local_group::LocalGroup;
+use crate::world::roster::change_coverage_names;
 use concur_core::{Health, ReplicaId};
 use concur_peers::{Change, Configuration, Member, Role};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How many epochs there may be after everything is healed: only pending changes may still complete.
-const EPOCHS_AFTER_MAX: u64 = 40;
+/// The most new epochs after all faults are healed, when only pending changes may still complete.
+const EPOCHS_AFTER_HEAL_MAX: u64 = 40;
 
 impl World<'_> {
-    /// The operator looks after those whose disks were lost.
-    pub(crate) fn care(&mut self, group: usize) -> Result<(), Violation> {
-        let newest = self.groups[group].roster.newest().clone();
+    /// Repairs the members whose disks were lost.
+    pub(crate) fn maintain_members(&mut self, group: usize) -> Result<(), Violation> {
+        let latest = self.groups[group].roster.latest().clone();
         if self.healed {
-            let healed_in = *self.groups[group].operator.healed_in.get_or_insert(newest.epoch);
-            if newest.epoch.0 > healed_in.0 + EPOCHS_AFTER_MAX {
-                return Err(Violation::new("convergence", format!("epochs go on without end, to {newest:?}")));
+            let healed_in = *self.groups[group].operator.healed_in.get_or_insert(latest.epoch);
+            if latest.epoch.0 > healed_in.0 + EPOCHS_AFTER_HEAL_MAX {
+                return Err(Violation::new("convergence", format!("new epochs keep starting after healing; the latest is {latest:?}")));
             }
         }
         for node in 0..self.nodes.len() {
-            self.nodes[node].locals[group].mending |= self.votes_in_another_life(group, node, &newest);
-            if self.nodes[node].locals[group].mending {
-                self.mend(group, node, &newest);
+            self.nodes[node].groups[group].rebuilding |= self.votes_with_old_incarnation(group, node, &latest);
+            if self.nodes[node].groups[group].rebuilding {
+                self.repair_member(group, node, &latest);
             }
         }
-        self.after(self.schedule.tuning.election / 2, Thing::Care { group });
+        self.schedule_after(self.schedule.tuning.election / 2, Event::Maintenance { group });
         Ok(())
     }
 
-    /// Whether a sound node was given the vote of a disk that it lost: a promotion was under way when it lost it.
-    fn votes_in_another_life(&self, group: usize, node: usize, newest: &Configuration) -> bool {
+    /// Whether a healthy node is a voter under the incarnation of a lost disk. This happens if its promotion was in progress during the
+    /// loss.
+    fn votes_with_old_incarnation(&self, group: usize, node: usize, latest: &Configuration) -> bool {
         let node = &self.nodes[node];
-        let other = |member: &Member| member.role == Role::Voter && ![0, node.life.incarnation].contains(&member.incarnation);
-        !node.is_hurt_in(group) && node.locals[group].id.and_then(|id| newest.member(id)).is_some_and(other)
+        let other = |member: &Member| member.role == Role::Voter && ![0, node.disk_run.incarnation].contains(&member.incarnation);
+        !node.is_compromised_in(group) && node.groups[group].id.and_then(|id| latest.member(id)).is_some_and(other)
     }
 
-    fn mend(&mut self, group: usize, node: usize, newest: &Configuration) {
-        let member = self.nodes[node].locals[group].id.and_then(|id| newest.member(id));
-        let (Some(member), life) = (member, self.nodes[node].life) else {
-            self.nodes[node].locals[group].mending = false;
+    fn repair_member(&mut self, group: usize, node: usize, latest: &Configuration) {
+        let member = self.nodes[node].groups[group].id.and_then(|id| latest.member(id));
+        let (Some(member), disk_run) = (member, self.nodes[node].disk_run) else {
+            self.nodes[node].groups[group].rebuilding = false;
             return;
         };
         match member.role {
-            // Until all know of it, an observer may still be promoted with its old incarnation.
-            Role::Observer if !self.is_met(group, node, member.id) => {}
+            // Until all members know the new incarnation, an observer may still be promoted with the old one.
+            Role::Observer if !self.is_incarnation_known(group, node, member.id) => {}
             Role::Promised { .. } => {}
-            Role::Voter if member.incarnation != life.incarnation => {
-                let slot = self.groups[group].drawn.wishes.len() + node;
+            Role::Voter if member.incarnation != disk_run.incarnation => {
+                let task = self.groups[group].spec.wishes.len() + node;
                 let change = Change::Rebuild { id: member.id };
-                let others: Vec<ReplicaId> = newest.everyone().without(member.id).iter().collect();
-                if self.groups[group].operator.slots[slot].busy || others.is_empty() || !self.is_careful(group, &change) {
+                let others: Vec<ReplicaId> = latest.member_ids().without(member.id).iter().collect();
+                if self.groups[group].operator.tasks[task].busy || others.is_empty() || !self.is_change_safe(group, &change) {
                     return;
                 }
-                let asked = others[self.rng.below(others.len() as u64) as usize];
-                let asked = self.groups[group].roster.machine(asked).unwrap_or(node);
-                self.ask(group, slot, asked, change);
+                let recipient = others[self.rng.below(others.len() as u64) as usize];
+                let recipient = self.groups[group].roster.machine(recipient).unwrap_or(node);
+                self.request_change(group, task, recipient, change);
             }
             role => {
-                self.met.insert(if role == Role::Voter { "a lost disk votes again" } else { "a lost disk observes again" });
-                self.nodes[node].locals[group].mending = false;
+                self.covered.insert(if role == Role::Voter { "a lost disk votes again" } else { "a lost disk observes again" });
+                self.nodes[node].groups[group].rebuilding = false;
             }
         }
     }
 
     /// Whether all running members know the incarnation of a node's disk.
-    fn is_met(&self, group: usize, node: usize, id: ReplicaId) -> bool {
-        let life = self.nodes[node].life.incarnation;
+    fn is_incarnation_known(&self, group: usize, node: usize, id: ReplicaId) -> bool {
+        let disk_run = self.nodes[node].disk_run.incarnation;
         let mut others = self.nodes.iter().enumerate().filter(|&(other, _)| other != node).filter_map(|(_, node)| node.running(group));
-        others.all(|running| running.replica.status().peers.iter().all(|(peer, status)| *peer != id || status.incarnation >= life))
+        others.all(|running| running.replica.status().peers.iter().all(|(peer, status)| *peer != id || status.incarnation >= disk_run))
     }
 
-    /// A node has a configuration.
-    pub(crate) fn configured(&mut self, group: usize, index: usize, configuration: &Arc<Configuration>) -> Result<(), Violation> {
+    /// Handles a configuration that a node has reached.
+    pub(crate) fn handle_configuration(&mut self, group: usize, index: usize, configuration: &Arc<Configuration>) -> Result<(), Violation> {
         let Group { roster, ledger, .. } = &mut self.groups[group];
-        let Some(before) = roster.learn(ledger, configuration)? else { return Ok(()) };
+        let Some(before) = roster.record_configuration(ledger, configuration)? else { return Ok(()) };
         self.groups[group].operator.changed_at = self.now;
-        for word in changes(&before, configuration) {
-            self.met.insert(word);
-            let fault = match word {
+        for coverage_name in change_coverage_names(&before, configuration) {
+            self.covered.insert(coverage_name);
+            let fault = match coverage_name {
                 "strategy switched" => Fault::Switch,
                 "observer added" => Fault::Observer,
                 _ => Fault::Change,
             };
-            self.met.insert(fault.name());
+            self.covered.insert(fault.name());
         }
-        if configuration.strategy == self.groups[group].drawn.strategy.traits.name && before.strategy != configuration.strategy {
-            self.met.insert("strategy switched back");
+        if configuration.strategy == self.groups[group].spec.strategy.traits.name && before.strategy != configuration.strategy {
+            self.covered.insert("strategy switched back");
         }
-        self.note_world(index, || format!("first in {}", in_short(configuration)));
+        self.trace_note(index, || format!("is the first to reach {}", describe_configuration(configuration)));
         for member in configuration.members.iter().filter(|member| before.member(member.id).is_none()) {
-            self.comes_in(group, member.id, configuration)?;
+            self.handle_added_member(group, member.id, configuration)?;
         }
         for member in before.members.iter().filter(|member| configuration.member(member.id).is_none()) {
             let Some(node) = self.groups[group].roster.machine(member.id) else { continue };
             let election = self.schedule.tuning.election.as_nanos() as u64;
             let later = Duration::from_nanos(self.rng.between(election / 2, 6 * election));
-            self.after(later, Thing::Retire { group, node, id: member.id });
+            self.schedule_after(later, Event::Retire { group, node, id: member.id });
         }
         Ok(())
     }
 
-    fn comes_in(&mut self, group: usize, id: ReplicaId, configuration: &Arc<Configuration>) -> Result<(), Violation> {
+    fn handle_added_member(&mut self, group: usize, id: ReplicaId, configuration: &Arc<Configuration>) -> Result<(), Violation> {
         let node =
-            self.groups[group].roster.machine(id).filter(|&node| node < self.nodes.len() && self.nodes[node].locals[group].id.is_none());
+            self.groups[group].roster.machine(id).filter(|&node| node < self.nodes.len() && self.nodes[node].groups[group].id.is_none());
         let Some(node) = node else {
-            return Err(Violation::new("configuration", format!("{id} comes in, whom nobody wanted in: {configuration:?}")));
+            return Err(Violation::new("configuration", format!("{id} was added although no operator requested it: {configuration:?}")));
         };
-        (self.nodes[node].locals[group].id, self.nodes[node].locals[group].home) = (Some(id), configuration.clone());
+        (self.nodes[node].groups[group].id, self.nodes[node].groups[group].initial_config) = (Some(id), configuration.clone());
         let election = self.schedule.tuning.election.as_nanos() as u64;
         let most = if self.rng.chance(200_000) { 6 * election } else { election };
         let later = Duration::from_nanos(self.rng.below(most));
-        self.after(later, Thing::Enlist { group, node, id });
+        self.schedule_after(later, Event::StartMember { group, node, id });
         Ok(())
     }
 
-    /// A machine that was added is started.
-    pub(crate) fn enlist(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
-        if self.nodes[node].locals[group].id != Some(id) || self.nodes[node].locals[group].may_start {
+    /// Starts a machine that was added to a group.
+    pub(crate) fn start_added_member(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
+        if self.nodes[node].groups[group].id != Some(id) || self.nodes[node].groups[group].may_start {
             return Ok(());
         }
         if self.nodes[node].may_start() {
-            return self.enlist_beside(group, node, id);
+            return self.start_in_additional_group(group, node, id);
         }
-        (self.nodes[node].locals[group].may_start, self.nodes[node].down_until) = (true, self.now);
+        (self.nodes[node].groups[group].may_start, self.nodes[node].down_until) = (true, self.now);
         self.start(node)?;
-        self.tell_peers(node, Health::Up, 900_000);
+        self.notify_peers(node, Health::Up, 900_000);
         Ok(())
     }
 
-    /// A machine that was started for others begins in this group too: at once if it runs, or with its next start.
-    fn enlist_beside(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
+    /// Starts this group's replica on a machine that already serves other groups: immediately if it is running, otherwise at its next
+    /// start.
+    fn start_in_additional_group(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
         if self.nodes[node].paused {
-            self.after(self.schedule.tuning.election / 2, Thing::Enlist { group, node, id });
+            self.schedule_after(self.schedule.tuning.election / 2, Event::StartMember { group, node, id });
             return Ok(());
         }
-        self.nodes[node].locals[group].may_start = true;
-        self.start_beside(group, node)
+        self.nodes[node].groups[group].may_start = true;
+        self.start_additional_replica(group, node)
     }
 
-    /// A machine that was removed is stopped for good, once nobody needs what it holds: while it is in another group it keeps what it has of this
-    /// one, and answers for it.
-    pub(crate) fn retire(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
-        if self.nodes[node].locals[group].id != Some(id) || self.is_in_some_group(node) {
+    /// Permanently stops a removed machine once its data is no longer needed. While it belongs to another group, it keeps its state of this
+    /// one and still serves it.
+    pub(crate) fn retire_machine(&mut self, group: usize, node: usize, id: ReplicaId) -> Result<(), Violation> {
+        if self.nodes[node].groups[group].id != Some(id) || self.is_in_some_group(node) {
             return Ok(());
         }
-        let locals = self.nodes[node].locals.iter().enumerate();
-        let left: Vec<usize> = locals.filter(|(_, local)| local.id.is_some()).map(|(group, _)| group).collect();
-        if !left.iter().all(|&group| self.is_entered(group)) {
-            self.after(self.schedule.tuning.election / 2, Thing::Retire { group, node, id });
+        let locals = self.nodes[node].groups.iter().enumerate();
+        let former_groups: Vec<usize> = locals.filter(|(_, local)| local.id.is_some()).map(|(group, _)| group).collect();
+        if !former_groups.iter().all(|&group| self.has_quorum_entered_epoch(group)) {
+            self.schedule_after(self.schedule.tuning.election / 2, Event::Retire { group, node, id });
             return Ok(());
         }
-        self.note_world(node, || "is stopped for good".to_owned());
-        self.drop_held(node);
+        self.trace_note(node, || "is retired".to_owned());
+        self.drop_held_requests(node);
         self.stop_process(node);
-        self.tell_peers(node, Health::Down, 800_000);
-        let life = self.next_life();
+        self.notify_peers(node, Health::Down, 800_000);
+        let disk_run = self.next_incarnation();
         let node = &mut self.nodes[node];
-        node.wipe(life);
-        node.locals.iter_mut().for_each(Local::leave);
+        node.wipe(disk_run);
+        node.groups.iter_mut().for_each(LocalGroup::leave);
         node.paused = false;
-        self.met.insert("a removed machine stopped for good");
+        self.covered.insert("a removed machine stopped for good");
         Ok(())
     }
 
-    /// Whether the last configuration of any group names a machine.
+    /// Whether the latest configuration of any group includes a machine.
     fn is_in_some_group(&self, node: usize) -> bool {
-        let mut both = self.nodes[node].locals.iter().zip(&self.groups);
-        both.any(|(local, group)| local.id.is_some_and(|id| group.roster.newest().member(id).is_some()))
+        let mut groups = self.nodes[node].groups.iter().zip(&self.groups);
+        groups.any(|(local, group)| local.id.is_some_and(|id| group.roster.latest().member(id).is_some()))
     }
 }
 
-/// A configuration in a line.
-fn in_short(configuration: &Configuration) -> String {
-    let one = |member: &concur_peers::Member| {
+/// Describes a configuration in one line.
+fn describe_configuration(configuration: &Configuration) -> String {
+    let describe_member = |member: &concur_peers::Member| {
         let role = match member.role {
             Role::Voter => String::new(),
-            role => format!(" ({})", role.word()),
+            role => format!(" ({})", role.name()),
         };
         let weight = if member.weight == 1 { String::new() } else { format!(" ×{}", member.weight) };
         format!("{} {}{role}{weight}", member.id, member.name)
     };
-    let members: Vec<String> = configuration.members.iter().map(one).collect();
-    let first = configuration.first.map_or(String::new(), |first| format!(", {first} leads first"));
+    let members: Vec<String> = configuration.members.iter().map(describe_member).collect();
+    let first = configuration.first.map_or(String::new(), |first| format!(", first leader {first}"));
     format!("epoch {} of {}: {}{first}", configuration.epoch.0, configuration.strategy, members.join(", "))
 }

@@ -1,84 +1,88 @@
-//! Scenarios as text: the protocol cores of a few replicas, driven message by message, and what must hold at the end of each step.
+//! Text scenarios that drive the protocol cores of a few replicas message by message and check expectations.
 //!
-//! A file is one scenario, such as a figure or counter-example from a paper, and is named for what it proves. Nothing happens that the file
-//! does not say: a message stays on its way until it is delivered or lost, a timer fires when a replica is told to wake. The cores are the
-//! real ones, started from the registry; there is no replica around them, no batching, no state machine. Every step also checks that no two
-//! replicas decide an instance differently.
+//! Each file is one scenario, such as a figure or counter-example from a paper, and is named for what it tests. Nothing happens implicitly:
+//! a message stays in flight until it is delivered or lost, and a timer fires only when its replica is woken. The cores are the real ones
+//! from the registry, without a surrounding replica, batching or state machine. Every step also checks that no two replicas decide an
+//! instance differently.
 //!
-//! A line is a step; `#` begins a comment. Replicas are `r0`, `r1`, …; several are written one after the other; `all` are all.
+//! Each line is a step, and `#` begins a comment. Replicas are `r0`, `r1`, …; a list is separated by spaces, and `all` means every replica.
 //!
-//! | step | what happens |
+//! | step | effect |
 //! | --- | --- |
-//! | `strategy raft` | which protocol; first of all |
-//! | `message_bytes 1` | how many bytes of values one message carries, at least one value; before `replicas` |
-//! | `replicas 5` | how many vote |
-//! | `r0 submits a` | it gets a batch of this name, which conflicts with everything; `a of k1 k2`: with these keys only |
-//! | `r0 seals x` | it is given a reconfiguration entry of this name |
-//! | `deliver r0 > r1` | what is on its way arrives, in the order in which it was sent; `deliver r0 > r1 Vote`: only such messages, `last`: only the last one |
-//! | `lose r0 > r1 r2` | it never arrives; with a kind as well |
-//! | `repeat r0 > r1 Vote` | what is on its way is doubled |
-//! | `talk r0 r1 r2` | whatever is on its way among them arrives, and what follows from it, until nothing is |
-//! | `elect r0 by r1 r2` | it wakes and talks with these, until it says that it leads and no further |
-//! | `r0 wakes` | time passes until its next timer is due, and only it wakes |
-//! | `run r0 r1 for 2 s` | time passes for them: they talk and wake; `run r0 r1 \| r2 for 2 s`: on both sides of a split at once |
-//! | `r0 holds its disk` | what it persists from now on is not durable, until `r0 syncs` |
-//! | `r0 crashes`, `r0 restarts` | what is not durable is gone, and so is what it had not sent; it starts from its records |
-//! | `r0 hears that r1 is down` | a hint; or `up` |
-//! | `r0 wants 0.3` | it cannot apply further without this instance |
-//! | `r0 reads` | it is asked for a read index |
-//! | `heal` | all restart, and time passes for all until everything submitted is decided or given up |
-//! | `expect r0 decided a b` | it has decided these and nothing else, besides no-ops; `expect r0 decided nothing` |
-//! | `expect r0 decided a at 0.3` | and there; `noop at 0.3`; `nothing at 0.3` |
-//! | `expect r0 is leader` | by its own inspection |
-//! | `expect r0 noted elected` | it has passed this transition since it was started first; `never noted` |
-//! | `expect r0 refused a` | it has given it up |
-//! | `expect r0 granted` | it has been given a read index for its last read; `expect r0 granted nothing` |
-//! | `expect r0 > r1 Vote` | such a message is on its way; `expect no r0 > r1 Vote` |
+//! | `strategy raft` | selects the protocol; must come first |
+//! | `message_bytes 1` | limits the bytes of values per message, which always fits one value; must precede `replicas` |
+//! | `replicas 5` | sets the number of voters |
+//! | `r0 submits a` | submits a batch of this name, which conflicts with everything; `a of k1 k2` writes only these keys |
+//! | `r0 seals x` | submits a reconfiguration entry of this name |
+//! | `deliver r0 > r1` | delivers the messages in flight in order; `deliver r0 > r1 Vote`: only this kind; `last`: only the last one |
+//! | `lose r0 > r1 r2` | drops the messages in flight; also takes a kind |
+//! | `repeat r0 > r1 Vote` | duplicates the messages in flight |
+//! | `talk r0 r1 r2` | delivers messages among these replicas until none is left |
+//! | `elect r0 by r1 r2` | wakes r0 and exchanges messages with these replicas, stopping as soon as it leads |
+//! | `r0 wakes` | advances time to its next timer, and wakes only this replica |
+//! | `run r0 r1 for 2 s` | runs their messages and timers; `run r0 r1 \| r2 for 2 s` runs both sides of a partition |
+//! | `r0 holds its disk` | keeps its new records from becoming durable until `r0 syncs` |
+//! | `r0 crashes`, `r0 restarts` | discards its unsynced records and unsent messages; restarts it from its records |
+//! | `r0 hears that r1 is down` | gives a failure-detector hint; also takes `up` |
+//! | `r0 wants 0.3` | reports that this instance blocks execution |
+//! | `r0 reads` | requests a read index |
+//! | `heal` | restarts all replicas and runs them until every submission is decided or rejected |
+//! | `expect r0 decided a b` | it has decided exactly these, apart from no-ops; also `expect r0 decided nothing` |
+//! | `expect r0 decided a at 0.3` | it has decided this at the instance; also `noop at 0.3` and `nothing at 0.3` |
+//! | `expect r0 is leader` | its inspection reports this role |
+//! | `expect r0 noted elected` | it has made this transition since its first start; also `never noted` |
+//! | `expect r0 refused a` | it has rejected this batch |
+//! | `expect r0 granted` | its last read got a read index; also `expect r0 granted nothing` |
+//! | `expect r0 > r1 Vote` | such a message is in flight; also `expect no r0 > r1 Vote` |
 //! | `expect a before b` | every replica that has decided both applies them in this order |
 
 mod parse;
-mod play;
+mod player;
 
 pub use parse::Step;
 
-/// Why a scenario does not hold.
+/// The reason why a scenario failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fails {
-    /// In which line, counted from 1.
+pub struct ScenarioError {
+    /// The line number, starting at 1.
     pub line: usize,
-    /// That line.
+    /// The text of that line.
     pub step: String,
-    /// What is wrong.
+    /// A description of the failure.
     pub why: String,
 }
 
-impl std::fmt::Display for Fails {
+impl std::fmt::Display for ScenarioError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "line {}, `{}`: {}", self.line, self.step, self.why)
     }
 }
 
-/// Plays a scenario to its end.
-pub fn play(text: &str) -> Result<(), Fails> {
-    let mut stage: Option<play::Stage> = None;
+/// Runs a scenario to its end.
+///
+/// # Errors
+///
+/// Fails at the first line that cannot be parsed or performed, or whose expectation does not hold.
+pub fn play(text: &str) -> Result<(), ScenarioError> {
+    let mut player: Option<player::Player> = None;
     let (mut strategy, mut message_bytes) = (None, 1 << 16);
     for (index, line) in text.lines().enumerate() {
         let step = line.split('#').next().unwrap_or_default().trim();
         if step.is_empty() {
             continue;
         }
-        let fails = |why: String| Fails { line: index + 1, step: step.to_owned(), why };
-        match (parse::step(step).map_err(fails)?, &mut stage) {
+        let error_at = |why: String| ScenarioError { line: index + 1, step: step.to_owned(), why };
+        match (parse::step(step).map_err(error_at)?, &mut player) {
             (Step::Strategy(name), _) => {
-                strategy = Some(concur_decision::find(&name).ok_or_else(|| fails(format!("there is no strategy `{name}`")))?);
+                strategy = Some(concur_decision::find(&name).ok_or_else(|| error_at(format!("there is no strategy `{name}`")))?);
             }
             (Step::MessageBytes(bytes), None) => message_bytes = bytes,
-            (Step::Replicas(count), stage) => {
-                let strategy = strategy.ok_or_else(|| fails("which strategy is not said yet".into()))?;
-                *stage = Some(play::Stage::new(strategy, count, message_bytes).map_err(fails)?);
+            (Step::Replicas(count), player) => {
+                let strategy = strategy.ok_or_else(|| error_at("`strategy` must come before `replicas`".into()))?;
+                *player = Some(player::Player::new(strategy, count, message_bytes).map_err(error_at)?);
             }
-            (step, Some(stage)) => stage.take(step).map_err(fails)?,
-            (_, None) => return Err(fails("how many replicas there are is not said yet".into())),
+            (step, Some(player)) => player.run_step(step).map_err(error_at)?,
+            (_, None) => return Err(error_at("`replicas` must come before this step".into())),
         }
     }
     Ok(())

@@ -6,118 +6,118 @@ use std::time::Duration;
 /// One step of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Which protocol.
+    /// Selects the protocol.
     Strategy(String),
-    /// How many bytes of values one message carries.
+    /// Limits the bytes of values per message.
     MessageBytes(usize),
-    /// How many vote.
+    /// Sets the number of voters.
     Replicas(usize),
-    /// A batch is submitted; without keys it conflicts with everything.
+    /// Submits a batch; without keys it conflicts with everything.
     Submit(ReplicaId, String, Vec<String>),
-    /// A reconfiguration entry is submitted.
+    /// Submits a reconfiguration entry.
     Seal(ReplicaId, String),
-    /// Messages on these links arrive.
-    Deliver(Links),
-    /// They are lost.
-    Lose(Links),
-    /// They are doubled.
-    Repeat(Links),
-    /// Everything on its way among these arrives.
-    Talk(Who),
-    /// A replica is made to lead with the help of these.
-    Elect(ReplicaId, Who),
-    /// A replica's next timer fires.
+    /// Delivers the matching messages.
+    Deliver(MessageFilter),
+    /// Drops the matching messages.
+    Lose(MessageFilter),
+    /// Duplicates the matching messages.
+    Repeat(MessageFilter),
+    /// Delivers messages among these replicas until none is left.
+    Talk(ReplicaSelector),
+    /// Elects a replica with the votes of these.
+    Elect(ReplicaId, ReplicaSelector),
+    /// Fires a replica's next timer.
     Wake(ReplicaId),
-    /// Time passes for these, who talk within each group.
-    Run(Vec<Who>, Duration),
-    /// The replica's disk stops making records durable.
+    /// Runs these sets of replicas for a duration; messages are delivered only within each set.
+    Run(Vec<ReplicaSelector>, Duration),
+    /// Keeps a replica's new records from becoming durable.
     Hold(ReplicaId),
-    /// The disk makes them durable.
+    /// Makes a replica's records durable.
     Sync(ReplicaId),
-    /// A process ends.
+    /// Crashes a replica.
     Crash(ReplicaId),
-    /// It starts again.
+    /// Restarts a replica.
     Restart(ReplicaId),
-    /// A replica hears that another is up or down.
+    /// Gives a replica a hint that another is up or down.
     Hint(ReplicaId, ReplicaId, bool),
-    /// A replica cannot apply further without this instance.
+    /// Reports to a replica that this instance blocks execution.
     Want(ReplicaId, Instance),
-    /// A read waits.
+    /// Requests a read index.
     Read(ReplicaId),
-    /// Everything is healed.
+    /// Restarts all replicas and runs them until every submission is settled.
     Heal,
-    /// Something must hold.
-    Expect(Claim),
+    /// Checks an expectation.
+    Expect(Expectation),
 }
 
-/// Some replicas.
+/// Selects replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Who {
-    /// All of them.
+pub enum ReplicaSelector {
+    /// All replicas.
     All,
-    /// These.
-    These(ReplicaSet),
+    /// The listed replicas.
+    Listed(ReplicaSet),
 }
 
-/// Messages on their way.
+/// Selects messages in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Links {
-    /// From whom.
-    pub from: Who,
-    /// To whom.
-    pub to: Who,
-    /// Of which kind.
+pub struct MessageFilter {
+    /// The senders.
+    pub from: ReplicaSelector,
+    /// The receivers.
+    pub to: ReplicaSelector,
+    /// The kind of message; `None` matches all.
     pub kind: Option<String>,
-    /// Only the last that was sent on each link.
+    /// Whether to select only the last match on each link.
     pub last: bool,
 }
 
-/// What must hold.
+/// A condition that must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Claim {
-    /// Each of these has decided these batches and no others.
-    Decided(Who, Vec<String>),
-    /// Each of these has decided this at an instance: a name, `noop` or `nothing`.
-    DecidedAt(Who, String, Instance),
-    /// Each reports this role.
-    Is(Who, String),
-    /// Each has passed a transition, or never.
-    Noted(Who, String, bool),
-    /// Each has given a batch up.
-    Refused(Who, String),
-    /// Each was granted its last read, or not.
-    Granted(Who, bool),
-    /// Such messages are on their way, or none.
-    OnTheWay(Links, bool),
+pub enum Expectation {
+    /// Each replica has decided exactly these batches.
+    Decided(ReplicaSelector, Vec<String>),
+    /// Each replica has decided this at an instance: a name, `noop` or `nothing`.
+    DecidedAt(ReplicaSelector, String, Instance),
+    /// Each replica reports this role.
+    Role(ReplicaSelector, String),
+    /// Whether each replica has made a transition.
+    Transition(ReplicaSelector, String, bool),
+    /// Each replica has rejected a batch.
+    Refused(ReplicaSelector, String),
+    /// Whether each replica's last read was granted.
+    Granted(ReplicaSelector, bool),
+    /// Whether matching messages are in flight.
+    InFlight(MessageFilter, bool),
     /// The first is applied before the second wherever both are decided.
     Before(String, String),
 }
 
-/// Reads one step.
+/// Parses one step.
 pub(super) fn step(text: &str) -> Result<Step, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
-    let unknown = || format!("`{text}` is no step");
+    let unknown = || format!("`{text}` is not a valid step");
     match words[..] {
         ["strategy", name] => Ok(Step::Strategy(name.into())),
         ["message_bytes", bytes] => Ok(Step::MessageBytes(bytes.parse().map_err(|_| unknown())?)),
         ["replicas", count] => Ok(Step::Replicas(count.parse().map_err(|_| unknown())?)),
         ["heal"] => Ok(Step::Heal),
-        ["deliver", ref rest @ ..] => Ok(Step::Deliver(links(rest)?)),
-        ["lose", ref rest @ ..] => Ok(Step::Lose(links(rest)?)),
-        ["repeat", ref rest @ ..] => Ok(Step::Repeat(links(rest)?)),
-        ["talk", ref rest @ ..] => Ok(Step::Talk(who(rest)?)),
-        ["elect", candidate, "by", ref rest @ ..] => Ok(Step::Elect(replica(candidate).ok_or_else(unknown)?, who(rest)?)),
+        ["deliver", ref rest @ ..] => Ok(Step::Deliver(message_filter(rest)?)),
+        ["lose", ref rest @ ..] => Ok(Step::Lose(message_filter(rest)?)),
+        ["repeat", ref rest @ ..] => Ok(Step::Repeat(message_filter(rest)?)),
+        ["talk", ref rest @ ..] => Ok(Step::Talk(selector(rest)?)),
+        ["elect", candidate, "by", ref rest @ ..] => Ok(Step::Elect(replica(candidate).ok_or_else(unknown)?, selector(rest)?)),
         ["run", ref rest @ .., "for", amount, unit] => {
-            let groups = rest.split(|word| *word == "|").map(who).collect::<Result<_, _>>()?;
+            let groups = rest.split(|word| *word == "|").map(selector).collect::<Result<_, _>>()?;
             Ok(Step::Run(groups, duration(amount, unit)?))
         }
-        ["expect", ref rest @ ..] => Ok(Step::Expect(claim(rest)?)),
-        [who, ref rest @ ..] => own(replica(who).ok_or_else(unknown)?, rest).ok_or_else(unknown),
+        ["expect", ref rest @ ..] => Ok(Step::Expect(expectation(rest)?)),
+        [who, ref rest @ ..] => replica_step(replica(who).ok_or_else(unknown)?, rest).ok_or_else(unknown),
         [] => Err(unknown()),
     }
 }
 
-fn own(who: ReplicaId, rest: &[&str]) -> Option<Step> {
+fn replica_step(who: ReplicaId, rest: &[&str]) -> Option<Step> {
     Some(match *rest {
         ["submits", name] => Step::Submit(who, name.into(), Vec::new()),
         ["submits", name, "of", ref keys @ ..] => Step::Submit(who, name.into(), keys.iter().map(|&key| key.into()).collect()),
@@ -127,41 +127,41 @@ fn own(who: ReplicaId, rest: &[&str]) -> Option<Step> {
         ["syncs"] => Step::Sync(who),
         ["crashes"] => Step::Crash(who),
         ["restarts"] => Step::Restart(who),
-        ["hears", "that", other, "is", how @ ("up" | "down")] => Step::Hint(who, replica(other)?, how == "up"),
+        ["hears", "that", other, "is", health @ ("up" | "down")] => Step::Hint(who, replica(other)?, health == "up"),
         ["wants", at] => Step::Want(who, instance(at)?),
         ["reads"] => Step::Read(who),
         _ => return None,
     })
 }
 
-fn claim(words: &[&str]) -> Result<Claim, String> {
-    let unknown = || format!("`{}` is nothing to expect", words.join(" "));
+fn expectation(words: &[&str]) -> Result<Expectation, String> {
+    let unknown = || format!("`{}` is not a valid expectation", words.join(" "));
     if let [first, "before", second] = *words {
-        return Ok(Claim::Before(first.into(), second.into()));
+        return Ok(Expectation::Before(first.into(), second.into()));
     }
     if words.contains(&">") {
-        let (rest, there) = words.strip_prefix(&["no"]).map_or((words, true), |rest| (rest, false));
-        return Ok(Claim::OnTheWay(links(rest)?, there));
+        let (rest, is_expected) = words.strip_prefix(&["no"]).map_or((words, true), |rest| (rest, false));
+        return Ok(Expectation::InFlight(message_filter(rest)?, is_expected));
     }
     let split = words.iter().position(|word| *word != "all" && replica(word).is_none()).ok_or_else(unknown)?;
     let (replicas, rest) = words.split_at(split);
-    let who = who(replicas)?;
+    let who = selector(replicas)?;
     Ok(match *rest {
-        ["decided", name, "at", at] => Claim::DecidedAt(who, name.into(), instance(at).ok_or_else(unknown)?),
-        ["decided", "nothing"] => Claim::Decided(who, Vec::new()),
-        ["decided", ref names @ ..] => Claim::Decided(who, names.iter().map(|&name| name.into()).collect()),
-        ["is", ref role @ ..] => Claim::Is(who, role.join(" ")),
-        ["noted", ref note @ ..] => Claim::Noted(who, note.join(" "), true),
-        ["never", "noted", ref note @ ..] => Claim::Noted(who, note.join(" "), false),
-        ["refused", name] => Claim::Refused(who, name.into()),
-        ["granted", "nothing"] => Claim::Granted(who, false),
-        ["granted"] => Claim::Granted(who, true),
+        ["decided", name, "at", at] => Expectation::DecidedAt(who, name.into(), instance(at).ok_or_else(unknown)?),
+        ["decided", "nothing"] => Expectation::Decided(who, Vec::new()),
+        ["decided", ref names @ ..] => Expectation::Decided(who, names.iter().map(|&name| name.into()).collect()),
+        ["is", ref role @ ..] => Expectation::Role(who, role.join(" ")),
+        ["noted", ref note @ ..] => Expectation::Transition(who, note.join(" "), true),
+        ["never", "noted", ref note @ ..] => Expectation::Transition(who, note.join(" "), false),
+        ["refused", name] => Expectation::Refused(who, name.into()),
+        ["granted", "nothing"] => Expectation::Granted(who, false),
+        ["granted"] => Expectation::Granted(who, true),
         _ => return Err(unknown()),
     })
 }
 
-fn links(words: &[&str]) -> Result<Links, String> {
-    let unknown = || format!("`{}` names no links; it is `r0 > r1`", words.join(" "));
+fn message_filter(words: &[&str]) -> Result<MessageFilter, String> {
+    let unknown = || format!("`{}` is not a valid link; write it as `r0 > r1`", words.join(" "));
     let arrow = words.iter().position(|word| *word == ">").ok_or_else(unknown)?;
     let (from, to) = (&words[..arrow], &words[arrow + 1..]);
     let end = to.iter().position(|word| *word != "all" && replica(word).is_none()).unwrap_or(to.len());
@@ -175,16 +175,16 @@ fn links(words: &[&str]) -> Result<Links, String> {
         [kind] => Some((*kind).to_owned()),
         _ => return Err(unknown()),
     };
-    Ok(Links { from: who(from)?, to: who(to)?, kind, last })
+    Ok(MessageFilter { from: selector(from)?, to: selector(to)?, kind, last })
 }
 
-fn who(words: &[&str]) -> Result<Who, String> {
+fn selector(words: &[&str]) -> Result<ReplicaSelector, String> {
     match words {
-        [] => Err("nobody is named".into()),
-        ["all"] => Ok(Who::All),
-        some => {
-            let one = |word: &&str| replica(word).ok_or_else(|| format!("`{word}` is no replica; it is `r0`"));
-            some.iter().map(one).collect::<Result<ReplicaSet, _>>().map(Who::These)
+        [] => Err("no replica is named".into()),
+        ["all"] => Ok(ReplicaSelector::All),
+        names => {
+            let parse_one = |word: &&str| replica(word).ok_or_else(|| format!("`{word}` is not a replica; write it as `r0`"));
+            names.iter().map(parse_one).collect::<Result<ReplicaSet, _>>().map(ReplicaSelector::Listed)
         }
     }
 }
@@ -199,11 +199,11 @@ fn instance(word: &str) -> Option<Instance> {
 }
 
 fn duration(amount: &str, unit: &str) -> Result<Duration, String> {
-    let amount: u64 = amount.parse().map_err(|_| format!("`{amount}` is no number"))?;
+    let amount: u64 = amount.parse().map_err(|_| format!("`{amount}` is not a number"))?;
     match unit {
         "ms" => Ok(Duration::from_millis(amount)),
         "s" => Ok(Duration::from_secs(amount)),
-        _ => Err(format!("`{unit}` is no unit of time; it is `ms` or `s`")),
+        _ => Err(format!("`{unit}` is not a unit of time; use `ms` or `s`")),
     }
 }
 
@@ -215,16 +215,16 @@ mod tests {
     fn steps_parse() {
         let r = ReplicaId;
         assert_eq!(step("r1 submits a of k1 k2"), Ok(Step::Submit(r(1), "a".into(), vec!["k1".into(), "k2".into()])));
-        let to = Who::These([r(1), r(2)].into_iter().collect());
-        let vote = Links { from: Who::These(ReplicaSet::one(r(0))), to, kind: Some("Vote".into()), last: true };
+        let to = ReplicaSelector::Listed([r(1), r(2)].into_iter().collect());
+        let vote = MessageFilter { from: ReplicaSelector::Listed(ReplicaSet::one(r(0))), to, kind: Some("Vote".into()), last: true };
         assert_eq!(step("deliver r0 > r1 r2 Vote last"), Ok(Step::Deliver(vote)));
-        assert_eq!(step("run all for 2 s"), Ok(Step::Run(vec![Who::All], Duration::from_secs(2))));
+        assert_eq!(step("run all for 2 s"), Ok(Step::Run(vec![ReplicaSelector::All], Duration::from_secs(2))));
         let at = Instance { lane: LaneId(2), number: 7 };
-        let claim = Claim::DecidedAt(Who::These(ReplicaSet::one(r(3))), "noop".into(), at);
+        let claim = Expectation::DecidedAt(ReplicaSelector::Listed(ReplicaSet::one(r(3))), "noop".into(), at);
         assert_eq!(step("expect r3 decided noop at 2.7"), Ok(Step::Expect(claim)));
         assert_eq!(
             step("expect all never noted suffix truncated"),
-            Ok(Step::Expect(Claim::Noted(Who::All, "suffix truncated".into(), false)))
+            Ok(Step::Expect(Expectation::Transition(ReplicaSelector::All, "suffix truncated".into(), false)))
         );
         assert!(step("r0 explodes").is_err());
         assert!(step("deliver r0 r1").is_err());

@@ -3,41 +3,41 @@
 use concur_core::{Epoch, Time};
 use std::collections::BTreeMap;
 
-/// The chase, while an episode of it lasts.
+/// The state of the chase.
 #[derive(Debug, Default)]
 pub(crate) struct Chase {
-    /// How many episodes last.
+    /// The number of active chase episodes.
     pub(crate) episodes: u32,
-    /// The highest ballot of each group whose leader is struck, or about to be.
+    /// For each group, the highest ballot whose leader was struck or is about to be.
     pub(crate) ballots: BTreeMap<usize, (Epoch, u64)>,
-    /// How many nodes were struck while changing epoch or transferring state, chase or not.
-    pub(crate) blows: u32,
-    /// How often each transition was passed.
-    pub(crate) passed: BTreeMap<&'static str, u64>,
+    /// The number of crashes injected during epoch changes and state transfers, with or without a chase.
+    pub(crate) reconfig_crashes: u32,
+    /// How often each transition occurred.
+    pub(crate) transition_counts: BTreeMap<&'static str, u64>,
     /// The sum over all transitions.
-    pub(crate) passed_all: u64,
-    /// Who is struck when so many more of its syncs have returned, and how.
-    pub(crate) aim: Option<(usize, u64, Strike)>,
-    /// Whether it strikes the same node twice and waits in between: where nobody leads, in half of the episodes.
-    pub(crate) patient: bool,
-    /// Who lost power and is to be struck again.
-    pub(crate) prey: Option<usize>,
-    /// Until then it strikes only a new leader, or the node that is due for a second strike.
+    pub(crate) transitions_total: u64,
+    /// A pending strike: the node, the number of its syncs to wait for, and the kind of strike.
+    pub(crate) strike_after_syncs: Option<(usize, u64, Strike)>,
+    /// Whether the chase strikes the same node twice, with pauses in between. It does so in half of the episodes of a leaderless protocol.
+    pub(crate) strikes_twice: bool,
+    /// The node that lost power and is due for a second strike.
+    pub(crate) repeat_target: Option<usize>,
+    /// Until then, only a new leader or the repeat target is struck.
     pub(crate) quiet_until: Time,
-    /// The node that it keeps cut off, and the number of that strike.
+    /// The currently isolated node, and the number of that strike.
     pub(crate) isolated: Option<(usize, u64)>,
     pub(crate) strikes: u64,
 }
 
-/// What happens to a node besides being cut off.
+/// The kind of a strike. Every kind isolates the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Strike {
-    /// Nothing.
-    CutOff,
-    /// Nothing, and it stays cut off until the next strike.
-    Hide,
-    /// It loses power.
+    /// Isolation only.
+    Isolate,
+    /// Isolation that always lasts until the next strike.
+    IsolateUntilNext,
+    /// The node also loses power.
     PowerLoss,
-    /// Half of the others lose power and are back at once.
-    Forget,
+    /// Half of the other nodes lose power and restart at once.
+    CrashOthers,
 }

@@ -1,9 +1,9 @@
-//! Clients: what each has to do, what it waits for, and the history that it remembers.
+//! The state of a client: its planned operations, its pending operation and its history.
 
 use crate::requests::OpId;
 use crate::schedule;
-use crate::schedule::{Act, Operation};
-use crate::world::local::Asker;
+use crate::schedule::{Operation, OperationKind};
+use crate::world::local_group::Requester;
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, ReplicaId, SessionId, Time, Wire};
 use concur_kv::{Answer, OpReply, Revision};
@@ -11,11 +11,11 @@ use concur_replica::Request;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A client's request on its way to a node.
+/// A request in flight to a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Sent {
+pub(crate) struct InflightRequest {
     pub(crate) group: usize,
-    pub(crate) by: Asker,
+    pub(crate) requester: Requester,
     pub(crate) attempt: u32,
     pub(crate) request: Request,
     /// Whether it may make the log grow.
@@ -24,19 +24,19 @@ pub(crate) struct Sent {
     pub(crate) query: Option<Bytes>,
 }
 
-/// What a client remembers of one operation.
+/// The record of one operation in a client's history.
 #[derive(Debug, Clone)]
-pub(crate) struct Event {
+pub(crate) struct HistoryEntry {
     pub(crate) id: OpId,
     pub(crate) operation: Operation,
     /// Its read level.
     pub(crate) level: Freshness,
     /// The client that passed on its token before this operation, and how many operations that client had done.
-    pub(crate) handed: Option<(usize, usize)>,
-    /// Whether the client waited for the answer before it went on.
+    pub(crate) received_token: Option<(usize, usize)>,
+    /// Whether the client waited for the reply before continuing.
     pub(crate) awaited: bool,
     pub(crate) invoked: Time,
-    /// When the answer came, if it did, and from which machine.
+    /// When the reply arrived, if it did, and from which machine.
     pub(crate) returned: Option<Time>,
     pub(crate) answered_by: ReplicaId,
     pub(crate) answer: Bytes,
@@ -46,7 +46,7 @@ pub(crate) struct Event {
 
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Its number among those of all groups.
+    /// Its number among the clients of all groups.
     pub(crate) index: usize,
     pub(crate) home: ReplicaId,
     pub(crate) moves: bool,
@@ -54,28 +54,28 @@ pub(crate) struct Client {
     pub(crate) session: Option<SessionId>,
     pub(crate) sessions: u64,
     /// The number of the next command in the session.
-    pub(crate) number: u64,
-    /// How many operations were begun before the first in the session.
-    pub(crate) before_session: usize,
+    pub(crate) sequence: u64,
+    /// The number of operations that began before the session's first.
+    pub(crate) session_start: usize,
     pub(crate) operations: Vec<Operation>,
     pub(crate) next: usize,
-    pub(crate) history: Vec<Event>,
-    pub(crate) doing: Option<Doing>,
-    /// The commands that it sent without waiting for the answer, by attempt, and where the history has them.
-    pub(crate) unawaited: BTreeMap<u32, usize>,
+    pub(crate) history: Vec<HistoryEntry>,
+    pub(crate) pending: Option<PendingOp>,
+    /// The pipelined commands by attempt, with their indexes in the history.
+    pub(crate) pipelined: BTreeMap<u32, usize>,
     pub(crate) attempts: u32,
     /// The level of its weak reads.
     pub(crate) freshness: Freshness,
-    /// What it has seen and written.
+    /// The positions that it has read and written.
     pub(crate) token: ReadToken,
-    /// Revisions of keys as seen last.
-    pub(crate) seen: BTreeMap<u8, Revision>,
-    pub(crate) progress: Time,
+    /// The last revision that it saw of each key.
+    pub(crate) seen_revisions: BTreeMap<u8, Revision>,
+    pub(crate) last_progress: Time,
 }
 
-/// An operation under way.
+/// An operation in progress.
 #[derive(Debug)]
-pub(crate) struct Doing {
+pub(crate) struct PendingOp {
     pub(crate) operation: Operation,
     pub(crate) id: OpId,
     /// The bytes of the command, the same in every attempt.
@@ -83,17 +83,17 @@ pub(crate) struct Doing {
     pub(crate) attempt: u32,
     pub(crate) failures: u32,
     pub(crate) node: ReplicaId,
-    pub(crate) opening: Option<SessionId>,
-    /// An attempt may have been applied, and nobody knows.
-    pub(crate) doubtful: bool,
+    pub(crate) opening_session: Option<SessionId>,
+    /// Whether an earlier attempt may have been applied.
+    pub(crate) in_doubt: bool,
     pub(crate) query: Bytes,
 }
 
 impl Client {
     pub(crate) fn new(index: usize, client: &schedule::Client, keys: u8, election: Duration, freshness: Freshness) -> Self {
         let mut operations = client.operations.clone();
-        // The healed tail: everyone writes and reads once more.
-        for (number, act) in [(1 << 20, Act::Put), (1 << 20 | 1, Act::Get)] {
+        // Every client ends with one more write and read, to exercise the healed system.
+        for (number, act) in [(1 << 20, OperationKind::Put), (1 << 20 | 1, OperationKind::Get)] {
             operations.push(Operation { number, act, key: (index % usize::from(keys)) as u8, think: election, padding: 0 });
         }
         Self {
@@ -103,96 +103,97 @@ impl Client {
             wants_session: client.session,
             session: None,
             sessions: 0,
-            number: 0,
-            before_session: 0,
+            sequence: 0,
+            session_start: 0,
             operations,
             next: 0,
             history: Vec::new(),
-            doing: None,
-            unawaited: BTreeMap::new(),
+            pending: None,
+            pipelined: BTreeMap::new(),
             attempts: 0,
             freshness,
             token: ReadToken::default(),
-            seen: BTreeMap::new(),
-            progress: Time(0),
+            seen_revisions: BTreeMap::new(),
+            last_progress: Time(0),
         }
     }
 
     /// The read level of an operation.
     pub(crate) fn level_of(&self, operation: &Operation) -> Freshness {
         match operation.act {
-            Act::Peek => self.freshness,
-            // Beside clients of strong reads alone there are some that read strongly now and then.
-            Act::Get if self.freshness != Freshness::Eventual && operation.number % 2 == 1 && operation.number < 1 << 20 => self.freshness,
+            OperationKind::Peek => self.freshness,
+            // A client with a level other than `Eventual` uses it for every second `Get`, and so mixes weak and strong reads.
+            OperationKind::Get if self.freshness != Freshness::Eventual && operation.number % 2 == 1 && operation.number < 1 << 20 => {
+                self.freshness
+            }
             _ => Freshness::Strong,
         }
     }
 
-    /// How many of its operations are over.
-    pub(crate) fn over(&self) -> usize {
-        self.history.len() - usize::from(self.doing.is_some())
+    /// The number of its operations that have ended.
+    pub(crate) fn finished_count(&self) -> usize {
+        self.history.len() - usize::from(self.pending.is_some())
     }
 
-    pub(crate) fn first_think(&self) -> Duration {
+    pub(crate) fn first_think_time(&self) -> Duration {
         self.operations[0].think
     }
 
     pub(crate) fn completed(&self) -> u64 {
-        self.history.iter().filter(|event| event.returned.is_some()).count() as u64
+        self.history.iter().filter(|entry| entry.returned.is_some()).count() as u64
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.next >= self.operations.len() && self.doing.is_none()
+        self.next >= self.operations.len() && self.pending.is_none()
     }
 
     pub(crate) fn expect_progress(&mut self, now: Time) {
-        self.progress = now;
+        self.last_progress = now;
     }
 
-    /// Since when it has made no progress, and at what.
-    pub(crate) fn waits_since(&self) -> Option<(Time, String)> {
+    /// The time of its last progress and its current activity, unless it is done.
+    pub(crate) fn stalled_since(&self) -> Option<(Time, String)> {
         (!self.is_done()).then(|| {
-            let what = self
-                .doing
+            let activity = self
+                .pending
                 .as_ref()
-                .map_or("thinks".to_owned(), |doing| format!("{:?} {} at {}", doing.operation.act, doing.id, doing.node));
-            (self.progress, what)
+                .map_or("thinks".to_owned(), |pending| format!("{:?} {} at {}", pending.operation.act, pending.id, pending.node));
+            (self.last_progress, activity)
         })
     }
 
-    /// The command of which this attempt is one, if it is one of the operation under way, or was sent without waiting.
+    /// The command that an attempt belongs to, if that is the pending operation or a pipelined one.
     pub(crate) fn command_of(&self, attempt: u32) -> Option<OpId> {
-        if let Some(&index) = self.unawaited.get(&attempt) {
+        if let Some(&index) = self.pipelined.get(&attempt) {
             return Some(self.history[index].id);
         }
-        let doing = self.doing.as_ref()?;
-        (doing.attempt == attempt && doing.opening.is_none() && !doing.operation.act.is_read()).then_some(doing.id)
+        let pending = self.pending.as_ref()?;
+        (pending.attempt == attempt && pending.opening_session.is_none() && !pending.operation.act.is_read()).then_some(pending.id)
     }
 
-    /// The session in which this attempt asks for a command, and what was asked for in it so far; `None` if it is none of the
-    /// operation under way.
+    /// The session of an attempt's command, and the session's operations so far; `None` if the attempt is not a current command.
     pub(crate) fn session_of(&self, attempt: u32) -> Option<(SessionId, impl Iterator<Item = OpId>)> {
         self.command_of(attempt)?;
-        Some((self.session?, self.history[self.before_session..].iter().map(|event| event.id)))
+        Some((self.session?, self.history[self.session_start..].iter().map(|entry| entry.id)))
     }
 }
 
 impl Client {
-    /// Takes the revisions of keys out of an answer, for the next swap.
-    pub(crate) fn remember(&mut self, operation: &Operation, answer: &Bytes) {
+    /// Records the key's revision from a reply, for the next compare-and-swap.
+    pub(crate) fn record_revision(&mut self, operation: &Operation, answer: &Bytes) {
         use concur_kv::Reply as Kv;
         let seen = match Kv::from_bytes(answer) {
             Ok(Kv::Put(put)) => put.revision,
-            Ok(Kv::Read(Answer::Range(range))) if operation.act != Act::GetAll => {
+            Ok(Kv::Read(Answer::Range(range))) if operation.act != OperationKind::GetAll => {
                 range.kvs.first().map_or(Revision(0), |kv| kv.mod_revision)
             }
-            Ok(Kv::Txn(txn)) if operation.act == Act::Swap => match txn.replies.first() {
+            Ok(Kv::Txn(txn)) if operation.act == OperationKind::Swap => match txn.replies.first() {
                 Some(OpReply::Put(put)) => put.revision,
                 Some(OpReply::Range(range)) => range.kvs.first().map_or(Revision(0), |kv| kv.mod_revision),
                 _ => return,
             },
             _ => return,
         };
-        self.seen.insert(operation.key, seen);
+        self.seen_revisions.insert(operation.key, seen);
     }
 }

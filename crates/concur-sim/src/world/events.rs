@@ -1,45 +1,45 @@
 //! The events of a run, and their queue.
 
 use crate::world::chase::Strike;
-use crate::world::client::Sent;
-use crate::world::local::Asker;
+use crate::world::client::InflightRequest;
+use crate::world::local_group::Requester;
 use bytes::Bytes;
 use concur_core::{Frontier, Health, ReplicaId, Time};
-use concur_peers::DiskStart;
+use concur_peers::DiskReport;
 use concur_replica::{Refused, Reply};
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 /// Scheduled events in order of time, with ties in insertion order.
 #[derive(Debug)]
-pub(crate) struct Queue<T = Thing> {
+pub(crate) struct Queue<T = Event> {
     entries: BinaryHeap<Entry>,
-    order: u64,
-    /// The events by the entries' numbers, and numbers that are free.
-    things: Vec<Option<T>>,
+    sequence: u64,
+    /// The events by slot, and the free slots.
+    events: Vec<Option<T>>,
     free: Vec<u32>,
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        Self { entries: BinaryHeap::new(), order: 0, things: Vec::new(), free: Vec::new() }
+        Self { entries: BinaryHeap::new(), sequence: 0, events: Vec::new(), free: Vec::new() }
     }
 }
 
 impl<T> Queue<T> {
-    pub(crate) fn push(&mut self, at: Time, thing: T) {
-        self.order += 1;
-        let thing = match self.free.pop() {
+    pub(crate) fn push(&mut self, at: Time, event: T) {
+        self.sequence += 1;
+        let event = match self.free.pop() {
             Some(index) => {
-                self.things[index as usize] = Some(thing);
+                self.events[index as usize] = Some(event);
                 index
             }
             None => {
-                self.things.push(Some(thing));
-                self.things.len() as u32 - 1
+                self.events.push(Some(event));
+                self.events.len() as u32 - 1
             }
         };
-        self.entries.push(Entry { at, order: self.order, thing });
+        self.entries.push(Entry { at, sequence: self.sequence, event });
     }
 
     /// The time of the earliest event.
@@ -48,116 +48,116 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn pop(&mut self) -> Option<(Time, T)> {
-        let Entry { at, thing, .. } = self.entries.pop()?;
-        self.free.push(thing);
-        Some((at, self.things[thing as usize].take().expect("what is in the queue is kept")))
+        let Entry { at, event, .. } = self.entries.pop()?;
+        self.free.push(event);
+        Some((at, self.events[event as usize].take().expect("a queued entry has an event in its slot")))
     }
 }
 
-/// When something happens, and where it is kept until then.
+/// An event's time, and the index of its slot in the queue.
 #[derive(Debug)]
 struct Entry {
     at: Time,
-    order: u64,
-    thing: u32,
+    sequence: u64,
+    event: u32,
 }
 
 /// A scheduled event.
 #[derive(Debug, Clone)]
-pub(crate) enum Thing {
+pub(crate) enum Event {
     /// A message arrives.
-    Arrive { node: usize, letter: Letter },
-    /// A process has the processor again.
+    Message { node: usize, message: InflightMessage },
+    /// A process's CPU is free again.
     Step { node: usize, boot: u64 },
     /// A timer may be due.
     Wake { node: usize, boot: u64 },
-    /// A sync returns.
+    /// A sync completes.
     Synced { node: usize, boot: u64 },
-    /// A log that was full is tried again.
-    Rewrite { node: usize, boot: u64 },
+    /// A write to a full log is retried.
+    RetryWrite { node: usize, boot: u64 },
     /// The engine finished a job.
     Stored { node: usize, boot: u64 },
     /// A part of a view of the engine's state was read.
-    Viewed { group: usize, node: usize, boot: u64, view: u64 },
+    ViewRead { group: usize, node: usize, boot: u64, view: u64 },
     /// A client's request arrives.
-    Request { node: usize, sent: Box<Sent> },
+    Request { node: usize, sent: Box<InflightRequest> },
     /// A reply arrives at a client, or at the operator.
-    Reply { group: usize, to: Asker, attempt: u32, result: Result<Reply, Refused>, applied: Frontier },
-    /// A client gave up waiting.
-    Timeout { group: usize, client: usize, attempt: u32 },
-    /// The operator gave up waiting.
-    Lapse { group: usize, slot: usize, attempt: u32 },
-    /// The operator turns to a wish.
-    Wish { group: usize, slot: usize },
-    /// The operator of a group looks after its members.
-    Care { group: usize },
-    /// A machine that was added is started for the group for the first time.
-    Enlist { group: usize, node: usize, id: ReplicaId },
-    /// A machine that was removed is stopped for good.
+    Reply { group: usize, to: Requester, attempt: u32, result: Result<Reply, Refused>, applied: Frontier },
+    /// A client's request times out.
+    ClientTimeout { group: usize, client: usize, attempt: u32 },
+    /// The operator's request times out.
+    OperatorTimeout { group: usize, task: usize, attempt: u32 },
+    /// A planned change is due.
+    ChangeDue { group: usize, task: usize },
+    /// A group's operator checks for members to repair.
+    Maintenance { group: usize },
+    /// An added machine starts the group's replica for the first time.
+    StartMember { group: usize, node: usize, id: ReplicaId },
+    /// A removed machine is stopped permanently.
     Retire { group: usize, node: usize, id: ReplicaId },
-    /// A machine whose disk is lost begins another incarnation.
-    Reborn { node: usize },
+    /// A machine whose disk was lost gets an empty one with a new incarnation.
+    ReplaceDisk { node: usize },
     /// A node that was seen changing epoch or transferring state loses power, if it still runs.
-    Blow { node: usize, boot: u64 },
-    /// A client goes on.
-    Act { group: usize, client: usize },
+    ReconfigCrash { node: usize, boot: u64 },
+    /// A client continues.
+    AdvanceClient { group: usize, client: usize },
     /// An episode begins.
-    Begin(usize),
-    /// It strikes again.
-    Again(usize),
-    /// It ends.
-    End(usize),
-    /// A node that is chased is struck.
-    Chase { node: usize, strike: Strike },
-    /// It is not cut off any longer.
-    Unchase { strike: u64 },
+    BeginEpisode(usize),
+    /// A recurring fault is injected again.
+    RepeatEpisode(usize),
+    /// An episode ends.
+    EndEpisode(usize),
+    /// The chase strikes a node.
+    Strike { node: usize, strike: Strike },
+    /// A strike's isolation ends.
+    EndStrike { strike: u64 },
     /// A node is started if it is down.
     Restart { node: usize },
     /// A process that was asked to stop ends.
     Exit { node: usize, boot: u64 },
     /// A connection reports a peer's health.
-    Hint { node: usize, about: usize, health: Health },
-    /// Everything is healed.
+    PeerHint { node: usize, about: usize, health: Health },
+    /// All faults are healed.
     Heal,
     /// The periodic checks run.
-    Look,
+    PeriodicCheck,
 }
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Debug, Clone)]
-pub(crate) struct Letter {
-    /// The numbers of both in the group.
+pub(crate) struct InflightMessage {
+    /// The member ids of the receiver and the sender.
     pub(crate) to: ReplicaId,
     pub(crate) from: ReplicaId,
-    /// The machine that sent it, in which start on which disk, and how far its log was durable.
+    /// The sending machine, its disk's incarnation and start, and the durable end of its log.
     pub(crate) sender: usize,
-    pub(crate) start: DiskStart,
+    pub(crate) disk_start: DiskReport,
     pub(crate) log_durable: u64,
-    /// Its program was of another version.
-    pub(crate) foreign: bool,
-    /// The feature level that its program knew.
+    /// Whether the sender ran the incompatible version.
+    pub(crate) other_version: bool,
+    /// The feature level of the sender's release.
     pub(crate) level: u32,
     pub(crate) bytes: Bytes,
-    /// It arrives whatever the link does.
+    /// Whether it is delivered even if the link is cut.
     pub(crate) stale: bool,
     /// Its number in the recording; 0 if the run is not recorded.
     pub(crate) id: u64,
 }
 
-impl Thing {
-    /// The node to which it happens, if it waits while that is paused.
+impl Event {
+    /// The event's node, if the event must wait while that node is paused.
     pub(crate) fn node(&self) -> Option<usize> {
         match self {
-            Self::Arrive { node, .. }
+            Self::Message { node, .. }
             | Self::Step { node, .. }
             | Self::Wake { node, .. }
             | Self::Synced { node, .. }
-            | Self::Rewrite { node, .. }
+            | Self::RetryWrite { node, .. }
             | Self::Stored { node, .. }
-            | Self::Viewed { node, .. }
+            | Self::ViewRead { node, .. }
             | Self::Request { node, .. }
             | Self::Exit { node, .. }
-            | Self::Hint { node, .. } => Some(*node),
+            | Self::PeerHint { node, .. } => Some(*node),
             _ => None,
         }
     }
@@ -165,7 +165,7 @@ impl Thing {
 
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.order).cmp(&(self.at, self.order))
+        (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }
 

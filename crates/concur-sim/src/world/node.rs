@@ -2,9 +2,9 @@
 
 use crate::fault::Fault;
 use crate::world::clock::Clock;
-use crate::world::local::{Image, Job, Local, Running};
+use crate::world::local_group::{EngineJob, LocalGroup, RunningReplica, StateEntries};
 use concur_core::{Epoch, Frontier, Time};
-use concur_peers::{DiskSeen, DiskStart};
+use concur_peers::{DiskRecord, DiskReport};
 use concur_store::log::{Log, MemDisk};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -12,111 +12,111 @@ use std::ops::RangeInclusive;
 /// A group that logs less than another gets a checkpoint once the log has grown by this many checkpoint intervals.
 pub(crate) const QUIET_CHECKPOINTS: u64 = 4;
 
-/// A machine, up or down.
+/// A machine, running or not.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) process: Option<Box<Process>>,
-    /// What it has of each group.
-    pub(crate) locals: Vec<Local>,
-    /// The disk while no process has it.
+    /// Its state for each group.
+    pub(crate) groups: Vec<LocalGroup>,
+    /// The disk while no process has it open.
     pub(crate) disk: Option<MemDisk>,
-    /// How often it was started.
+    /// The number of starts.
     pub(crate) boot: u64,
-    /// Its disk's incarnation, and the start within it.
-    pub(crate) life: Life,
-    /// Where its log ended when it was started.
+    /// Its disk's incarnation, and the number of the run within it.
+    pub(crate) disk_run: DiskRun,
+    /// The end of its log at its last start.
     pub(crate) log_end: u64,
-    /// What it remembers of other machines' disks; stored on its own disk.
-    pub(crate) met: BTreeMap<usize, DiskSeen>,
-    /// Its disk is an old copy: its peers refuse it.
-    pub(crate) shunned: bool,
-    /// A copy of all that is durable, to be put back later.
-    pub(crate) copy: Option<Box<Copied>>,
-    /// It refused its disk and stays down.
+    /// Its records of other machines' disks, stored on its own disk.
+    pub(crate) peer_disks: BTreeMap<usize, DiskRecord>,
+    /// Whether its disk is an old copy, which its peers reject.
+    pub(crate) has_old_disk: bool,
+    /// A copy of its durable state, to be restored later.
+    pub(crate) disk_copy: Option<Box<DiskCopy>>,
+    /// Whether it rejected its disk and stays down.
     pub(crate) damaged: bool,
-    /// A byte of its disk was changed, of the log or of the state.
-    pub(crate) flipped: Option<Fault>,
-    /// It runs, or is going to, a program of another version than the group began with.
-    pub(crate) foreign: bool,
-    /// The feature level that its program knows, and whether it is one that was put back in the place of a newer.
+    /// The fault that corrupted or deleted part of its log or state.
+    pub(crate) corruption: Option<Fault>,
+    /// Whether it runs, or is about to run, a version that is incompatible with the group's original one.
+    pub(crate) other_version: bool,
+    /// The feature level of its release, and whether it was rolled back to that release.
     pub(crate) level: u32,
-    pub(crate) went_back: bool,
-    /// What its monotonic clock shows while the machine is suspended.
+    pub(crate) rolled_back: bool,
+    /// The reading of its monotonic clock while the machine is suspended.
     pub(crate) suspended: Option<Time>,
-    /// Its disk lied about a write, or is about to.
-    pub(crate) lie: Option<Lie>,
+    /// A silent write fault that has happened or is pending.
+    pub(crate) silent_fault: Option<SilentWriteFault>,
     pub(crate) paused: bool,
     pub(crate) clock: Clock,
     pub(crate) wall_offset_ms: i64,
-    /// How many times longer syncs and the engine take.
+    /// The slowdown factors of syncs and of the engine.
     pub(crate) sync_factor: u32,
     pub(crate) engine_factor: u32,
     pub(crate) stalled_until: Time,
-    /// Lose power at the next such point, until when.
-    pub(crate) crash_at: Option<(Point, Time)>,
-    /// No restart before.
+    /// The point at which it next loses power, and the end of that outage.
+    pub(crate) crash_at: Option<(CrashPoint, Time)>,
+    /// The earliest time of a restart.
     pub(crate) down_until: Time,
     pub(crate) disk_full: bool,
-    /// Everything in the log below is attested by something durable behind it.
+    /// Every log byte before this position is attested by a later durable write.
     pub(crate) attested: u64,
-    /// Everything in the log below was said to be durable.
+    /// Every log byte before this position was reported as durable.
     pub(crate) synced: u64,
 }
 
-/// A write that a disk lies about.
+/// A write that the disk loses or misdirects while reporting success.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Lie {
+pub(crate) struct SilentWriteFault {
     pub(crate) fault: Fault,
-    /// From where on the log may not be as it was written; `None` before the write.
+    /// The log position from which data may be wrong; `None` before the write.
     pub(crate) from: Option<u64>,
 }
 
-/// A disk's incarnation, and a start in it; later ones are greater.
+/// A disk's incarnation and a run within it; later values compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) struct Life {
+pub(crate) struct DiskRun {
     pub(crate) incarnation: u64,
     pub(crate) run: u64,
 }
 
-/// What a machine had durable at some moment.
+/// A copy of a machine's durable state.
 #[derive(Debug)]
-pub(crate) struct Copied {
+pub(crate) struct DiskCopy {
     pub(crate) disk: MemDisk,
-    /// What the engine held of each group.
-    pub(crate) images: Vec<Image>,
-    pub(crate) met: BTreeMap<usize, DiskSeen>,
-    pub(crate) life: Life,
-    /// Where a log that is opened on it ends.
+    /// The engine's state for each group.
+    pub(crate) stored_states: Vec<StateEntries>,
+    pub(crate) peer_disks: BTreeMap<usize, DiskRecord>,
+    pub(crate) disk_run: DiskRun,
+    /// The end of the log in the copy.
     pub(crate) log_end: u64,
-    /// The epochs of each group in which a start from it may run.
+    /// For each group, the epochs in which a node started from the copy may run.
     pub(crate) epochs: Vec<(usize, RangeInclusive<Epoch>)>,
 }
 
-/// Where a power loss is aimed at.
+/// The point at which a targeted power loss occurs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Point {
+pub(crate) enum CrashPoint {
     /// After a write, before its sync.
     Written,
-    /// After a sync, before anything follows from it.
+    /// After a sync, before any of its effects.
     Synced,
 }
 
 /// A running process: one log, one processor and one engine for the replicas of all groups.
 #[derive(Debug)]
 pub(crate) struct Process {
-    /// The replica of each group that the machine has one of.
-    pub(crate) replicas: Vec<Option<Running>>,
+    /// The replica of each group, if the machine has one.
+    pub(crate) replicas: Vec<Option<RunningReplica>>,
     pub(crate) log: Log<MemDisk>,
-    /// The processor is taken until then.
+    /// The CPU is busy until then.
     pub(crate) busy_until: Time,
-    /// What its monotonic clock showed at the last step.
+    /// The reading of its monotonic clock at the last step.
     pub(crate) stepped_at: Time,
     pub(crate) step_at: Option<Time>,
     pub(crate) wake_at: Option<Time>,
-    /// A write is being synced, and where it begins.
+    /// Whether a write is being synced, and where that write begins.
     pub(crate) syncing: bool,
     pub(crate) writing_from: u64,
-    pub(crate) engine: VecDeque<Job>,
+    pub(crate) engine_queue: VecDeque<EngineJob>,
     pub(crate) stopping: bool,
 }
 
@@ -132,37 +132,37 @@ impl Process {
             step_at: None,
             wake_at: None,
             syncing: false,
-            engine: VecDeque::new(),
+            engine_queue: VecDeque::new(),
             stopping: false,
         }
     }
 
     /// The replicas that it drives, each with its group.
-    pub(crate) fn running(&self) -> impl Iterator<Item = (usize, &Running)> {
+    pub(crate) fn running(&self) -> impl Iterator<Item = (usize, &RunningReplica)> {
         self.replicas.iter().enumerate().filter_map(|(group, running)| Some((group, running.as_ref()?)))
     }
 }
 
 impl Node {
-    /// A machine that begins groups, or stands by.
-    pub(crate) fn new(incarnation: u64, level: u32, locals: Vec<Local>) -> Self {
+    /// Creates a founding or spare machine.
+    pub(crate) fn new(incarnation: u64, level: u32, groups: Vec<LocalGroup>) -> Self {
         Self {
-            locals,
-            life: Life { incarnation, run: 0 },
+            groups,
+            disk_run: DiskRun { incarnation, run: 0 },
             log_end: 0,
-            met: BTreeMap::new(),
-            shunned: false,
-            copy: None,
+            peer_disks: BTreeMap::new(),
+            has_old_disk: false,
+            disk_copy: None,
             process: None,
             disk: Some(MemDisk::default()),
             boot: 0,
             damaged: false,
-            flipped: None,
-            foreign: false,
+            corruption: None,
+            other_version: false,
             level,
-            went_back: false,
+            rolled_back: false,
             suspended: None,
-            lie: None,
+            silent_fault: None,
             paused: false,
             clock: Clock::default(),
             wall_offset_ms: 0,
@@ -177,80 +177,80 @@ impl Node {
         }
     }
 
-    /// Whether it is in a group, or was lately.
+    /// Whether it is a member of a group, or was until recently.
     pub(crate) fn is_member(&self) -> bool {
-        self.locals.iter().any(|local| local.id.is_some())
+        self.groups.iter().any(|local| local.id.is_some())
     }
 
-    /// Whether it was started for a group, and not stopped for good.
+    /// Whether it was started for a group and has not been retired.
     pub(crate) fn may_start(&self) -> bool {
-        self.locals.iter().any(|local| local.may_start)
+        self.groups.iter().any(|local| local.may_start)
     }
 
     /// The replica of a group, while it runs.
-    pub(crate) fn running(&self, group: usize) -> Option<&Running> {
+    pub(crate) fn running(&self, group: usize) -> Option<&RunningReplica> {
         self.process.as_ref()?.replicas[group].as_ref()
     }
 
-    pub(crate) fn running_mut(&mut self, group: usize) -> Option<&mut Running> {
+    pub(crate) fn running_mut(&mut self, group: usize) -> Option<&mut RunningReplica> {
         self.process.as_mut()?.replicas[group].as_mut()
     }
 
-    /// What it tells peers of its disk. Each start has a number of its own.
-    pub(crate) fn disk_start(&self) -> DiskStart {
-        DiskStart { incarnation: self.life.incarnation, boot: self.life.run, run: self.boot, log_end: Some(self.log_end) }
+    /// The disk identity that it reports to peers. Each start has a unique number.
+    pub(crate) fn disk_start(&self) -> DiskReport {
+        DiskReport { incarnation: self.disk_run.incarnation, boot: self.disk_run.run, nonce: self.boot, log_end: Some(self.log_end) }
     }
 
-    /// Remembers what a message says of its sender's disk. One that comes late, from an earlier start, says nothing new.
-    pub(crate) fn hear(&mut self, sender: usize, start: &DiskStart, log_durable: u64) {
-        let seen = self.met.entry(sender).or_default();
+    /// Records a message's information about its sender's disk. A late message from an earlier start is ignored.
+    pub(crate) fn record_peer_disk(&mut self, sender: usize, start: &DiskReport, log_durable: u64) {
+        let seen = self.peer_disks.entry(sender).or_default();
         if (start.incarnation, start.boot) >= (seen.incarnation, seen.boot) {
-            seen.meet(start);
-            seen.hear(log_durable);
+            seen.record_boot(start);
+            seen.record_durable(log_durable);
         }
     }
 
-    /// Whether it lost promises made to any group.
-    pub(crate) fn is_hurt(&self) -> bool {
-        (0..self.locals.len()).any(|group| self.is_hurt_in(group))
+    /// Whether it has lost durable state of any group.
+    pub(crate) fn is_compromised(&self) -> bool {
+        (0..self.groups.len()).any(|group| self.is_compromised_in(group))
     }
 
-    /// Whether it lost promises made to this group. If so, it must not vote there with this disk.
-    pub(crate) fn is_hurt_in(&self, group: usize) -> bool {
-        self.flipped.is_some() || self.lie.is_some() || self.damaged || self.shunned || self.locals[group].mending
+    /// Whether it has lost durable state of this group. If so, it must not vote there with this disk.
+    pub(crate) fn is_compromised_in(&self, group: usize) -> bool {
+        self.corruption.is_some() || self.silent_fault.is_some() || self.damaged || self.has_old_disk || self.groups[group].rebuilding
     }
 
-    /// Before a start, undoes the disk's last lie unless a later write attests it, and cancels a lie that is still pending.
-    pub(crate) fn keep_honest(&mut self, disk: &mut MemDisk) {
-        let Some(Lie { from, .. }) = self.lie else { return };
+    /// Before a start, undoes a silent write fault unless a later write attests it, and cancels one that is still pending.
+    pub(crate) fn undo_undetectable_fault(&mut self, disk: &mut MemDisk) {
+        let Some(SilentWriteFault { from, .. }) = self.silent_fault else { return };
         if from.is_none_or(|from| self.attested <= from) {
-            disk.tell_the_truth();
-            self.lie = None;
+            disk.undo_silent_faults();
+            self.silent_fault = None;
         }
     }
 
     /// Erases the disk and begins a new incarnation.
     pub(crate) fn wipe(&mut self, incarnation: u64) {
         self.disk = Some(MemDisk::default());
-        self.locals.iter_mut().for_each(Local::wipe);
-        self.met.clear();
-        self.life = Life { incarnation, run: 0 };
-        (self.damaged, self.flipped, self.shunned, self.disk_full) = (false, None, false, false);
-        (self.attested, self.synced, self.lie) = (0, 0, None);
-        (self.crash_at, self.copy) = (None, None);
+        self.groups.iter_mut().for_each(LocalGroup::wipe);
+        self.peer_disks.clear();
+        self.disk_run = DiskRun { incarnation, run: 0 };
+        (self.damaged, self.corruption, self.has_old_disk, self.disk_full) = (false, None, false, false);
+        (self.attested, self.synced, self.silent_fault) = (0, 0, None);
+        (self.crash_at, self.disk_copy) = (None, None);
     }
 
     /// Completes a job of the engine. Returns the frontier up to which the group's state is durable.
-    pub(crate) fn keep(&mut self, job: Job) -> Frontier {
-        let local = &mut self.locals[job.group];
-        local.entered = local.entered.max(job.frontier.epoch);
+    pub(crate) fn complete_job(&mut self, job: EngineJob) -> Frontier {
+        let local = &mut self.groups[job.group];
+        local.stored_epoch = local.stored_epoch.max(job.frontier.epoch);
         let frontier = job.frontier.clone();
         if let Some(stored) = &job.stored {
             job.clone().apply(&mut stored.entries());
             stored.index.iter().for_each(|index| job.apply_to_index(&mut index.entries()));
             job.apply_to_index(&mut local.index);
         }
-        job.apply(&mut local.image);
+        job.apply(&mut local.stored_state);
         frontier
     }
 }

@@ -6,39 +6,39 @@ use std::collections::BTreeMap;
 /// An operator's requests and their progress.
 #[derive(Debug)]
 pub(crate) struct Operator {
-    /// One for each wish, then one for each machine.
-    pub(crate) slots: Vec<Slot>,
-    /// Changes that may be decided though nobody has answered, by slot and attempt.
-    pub(crate) doubts: BTreeMap<(usize, u32), Doubt>,
-    /// When the last epoch began.
+    /// One task for each planned change, then one repair task for each machine.
+    pub(crate) tasks: Vec<Task>,
+    /// Unanswered changes that may still be committed, by task and attempt.
+    pub(crate) pending_changes: BTreeMap<(usize, u32), PendingChange>,
+    /// When the latest epoch began.
     pub(crate) changed_at: Time,
-    /// The last epoch when everything was healed.
+    /// The latest epoch at the time when all faults were healed.
     pub(crate) healed_in: Option<Epoch>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Slot {
+pub(crate) struct Task {
     pub(crate) attempt: u32,
     pub(crate) tries: u32,
-    /// It waits for an answer.
+    /// Whether it is waiting for a reply.
     pub(crate) busy: bool,
-    pub(crate) over: bool,
+    pub(crate) finished: bool,
     /// The machine that it adds.
     pub(crate) newcomer: Option<usize>,
-    pub(crate) kept: bool,
+    pub(crate) keeps_reservation: bool,
 }
 
 #[derive(Debug)]
-pub(crate) struct Doubt {
-    /// An address that nothing else would bring in.
+pub(crate) struct PendingChange {
+    /// An address that only this change introduces.
     pub(crate) address: Option<String>,
     /// The latest epoch when the request reached a replica; `None` while it is in flight.
-    pub(crate) taken: Option<Epoch>,
+    pub(crate) delivered_in: Option<Epoch>,
 }
 
 impl Operator {
     pub(crate) fn new(slots: usize) -> Self {
-        let slots = (0..slots).map(|_| Slot::default()).collect();
-        Self { slots, doubts: BTreeMap::new(), changed_at: Time(0), healed_in: None }
+        let tasks = (0..slots).map(|_| Task::default()).collect();
+        Self { tasks, pending_changes: BTreeMap::new(), changed_at: Time(0), healed_in: None }
     }
 }

@@ -1,8 +1,8 @@
-//! The membership according to all configurations seen at any replica: which machine a number belongs to, and which configuration is the
-//! newest. The roster checks that each epoch has the same configuration everywhere, the one that the preceding reconfiguration entry
+//! `Roster` tracks the membership across all configurations that any replica has reached: the machine of each member id, and the latest
+//! configuration. It checks that each epoch has the same configuration everywhere, the one that the preceding reconfiguration entry
 //! carried.
 //!
-//! Numbers are not given twice in a run, so that a number belongs to one machine for ever; a machine that leaves and rejoins gets another.
+//! Member ids are never reused in a run, so an id always belongs to one machine. A machine that leaves and rejoins gets a new id.
 
 use crate::checkers::ledger::{Ledger, Violation};
 use crate::schedule::{Group, Schedule};
@@ -11,19 +11,19 @@ use concur_peers::{Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What is known of members, over all configurations.
+/// The membership of a group across all its configurations.
 #[derive(Debug)]
 pub(crate) struct Roster {
     configurations: BTreeMap<Epoch, Arc<Configuration>>,
     machines: BTreeMap<ReplicaId, usize>,
-    /// Addresses that only a change that was refused would have brought in.
-    refused: BTreeSet<String>,
-    /// The strategy that the group began with, which need not be one of those that have a name.
+    /// Addresses that only a rejected change would have introduced.
+    rejected_addresses: BTreeSet<String>,
+    /// The group's initial strategy, which need not be registered.
     strategy: Strategy,
 }
 
 /// The name of a machine.
-pub(crate) fn name_of(machine: usize) -> String {
+pub(crate) fn machine_name(machine: usize) -> String {
     format!("n{}", machine + 1)
 }
 
@@ -33,52 +33,52 @@ fn machine_named(name: &str) -> Option<usize> {
 }
 
 /// The first incarnation of a machine's disk.
-pub(crate) fn first_life(machine: usize) -> u64 {
+pub(crate) fn first_incarnation(machine: usize) -> u64 {
     machine as u64 + 1
 }
 
 impl Roster {
-    /// The first machines begin the group; its first configuration names the incarnations of their disks, or none.
-    pub(crate) fn new(schedule: &Schedule, drawn: &Group) -> Self {
-        let Group { strategy, named, sizes, .. } = *drawn;
+    /// Creates the initial configuration from the first machines, with or without their disks' incarnations.
+    pub(crate) fn new(schedule: &Schedule, spec: &Group) -> Self {
+        let Group { strategy, named, sizes, .. } = *spec;
         let replicas = schedule.replicas;
         let member = |machine: usize| Member {
             id: ReplicaId(machine as u8),
-            name: name_of(machine),
+            name: machine_name(machine),
             weight: 1,
-            incarnation: if named { first_life(machine) } else { 0 },
-            peer: format!("{}:0", name_of(machine)),
+            incarnation: if named { first_incarnation(machine) } else { 0 },
+            peer: format!("{}:0", machine_name(machine)),
             ..Member::default()
         };
         let mut genesis = Configuration::genesis(strategy.traits.name, (0..replicas).map(member).collect());
         (genesis.counts, genesis.level) = (sizes, schedule.first_level());
-        assert!(genesis.fits(&strategy).is_ok(), "quorums are drawn so that they meet");
+        assert!(genesis.check_strategy(&strategy).is_ok(), "the drawn quorums intersect");
         let machines = (0..replicas).map(|machine| (ReplicaId(machine as u8), machine)).collect();
         let configurations = BTreeMap::from([(Epoch(0), Arc::new(genesis))]);
-        Self { configurations, machines, refused: BTreeSet::new(), strategy }
+        Self { configurations, machines, rejected_addresses: BTreeSet::new(), strategy }
     }
 
     /// The configuration of the latest epoch that any replica has reached.
-    pub(crate) fn newest(&self) -> &Arc<Configuration> {
-        self.configurations.last_key_value().expect("there is the first").1
+    pub(crate) fn latest(&self) -> &Arc<Configuration> {
+        self.configurations.last_key_value().expect("the initial configuration exists").1
     }
 
     /// The configuration of an epoch.
-    pub(crate) fn of(&self, epoch: Epoch) -> Option<&Arc<Configuration>> {
+    pub(crate) fn configuration_of(&self, epoch: Epoch) -> Option<&Arc<Configuration>> {
         self.configurations.get(&epoch)
     }
 
-    /// All, the newest first.
+    /// All configurations, the latest first.
     pub(crate) fn latest_first(&self) -> impl Iterator<Item = &Arc<Configuration>> {
         self.configurations.values().rev()
     }
 
-    /// The newest configuration that names this member.
-    pub(crate) fn newest_with(&self, id: ReplicaId) -> Option<&Arc<Configuration>> {
+    /// The latest configuration that includes this member.
+    pub(crate) fn latest_with(&self, id: ReplicaId) -> Option<&Arc<Configuration>> {
         self.configurations.values().rev().find(|configuration| configuration.member(id).is_some())
     }
 
-    /// The machine that has this number.
+    /// The machine of a member id.
     pub(crate) fn machine(&self, id: ReplicaId) -> Option<usize> {
         self.machines.get(&id).copied()
     }
@@ -91,37 +91,41 @@ impl Roster {
 
     /// The protocol of an epoch.
     pub(crate) fn strategy_of(&self, epoch: Epoch) -> Strategy {
-        self.of(epoch).map_or(self.strategy, |configuration| self.strategy(&configuration.strategy))
+        self.configuration_of(epoch).map_or(self.strategy, |configuration| self.strategy(&configuration.strategy))
     }
 
     /// Whether these voters are a quorum for both the prepare and the accept phase.
-    pub(crate) fn is_quorum(&self, configuration: &Configuration, some: ReplicaSet) -> bool {
+    pub(crate) fn is_quorum(&self, configuration: &Configuration, voters: ReplicaSet) -> bool {
         let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
-        quorums.is_quorum(Phase::Prepare, some) && quorums.is_quorum(Phase::Accept, some)
+        quorums.is_quorum(Phase::Prepare, voters) && quorums.is_quorum(Phase::Accept, voters)
     }
 
-    /// Whether these voters are a quorum for at least one phase: to read or begin, or to decide what was begun.
-    pub(crate) fn is_part_quorum(&self, configuration: &Configuration, some: ReplicaSet) -> bool {
+    /// Whether these voters are a quorum for at least one phase, prepare or accept.
+    pub(crate) fn is_quorum_for_any_phase(&self, configuration: &Configuration, voters: ReplicaSet) -> bool {
         let quorums = configuration.quorums(&self.strategy(&configuration.strategy));
-        quorums.is_quorum(Phase::Prepare, some) || quorums.is_quorum(Phase::Accept, some)
+        quorums.is_quorum(Phase::Prepare, voters) || quorums.is_quorum(Phase::Accept, voters)
     }
 
-    /// A change that would have brought this address in was refused.
-    pub(crate) fn refuse(&mut self, address: &str) -> Result<(), Violation> {
-        self.refused.insert(address.to_owned());
-        self.configurations.values().try_for_each(|configuration| self.check_refused(configuration))
+    /// Records that the change that would have introduced this address was rejected.
+    pub(crate) fn record_rejected(&mut self, address: &str) -> Result<(), Violation> {
+        self.rejected_addresses.insert(address.to_owned());
+        self.configurations.values().try_for_each(|configuration| self.check_rejected(configuration))
     }
 
-    fn check_refused(&self, configuration: &Configuration) -> Result<(), Violation> {
-        let found = configuration.members.iter().find(|member| self.refused.contains(&member.peer));
+    fn check_rejected(&self, configuration: &Configuration) -> Result<(), Violation> {
+        let found = configuration.members.iter().find(|member| self.rejected_addresses.contains(&member.peer));
         found.map_or(Ok(()), |member| {
-            let message = format!("{} came in at {} with a change that was refused: {configuration:?}", member.name, member.peer);
+            let message = format!("{} got the address {} through a rejected change: {configuration:?}", member.name, member.peer);
             Err(Violation::new("refused change", message))
         })
     }
 
     /// Records a replica's configuration. If no replica had it before, returns the preceding one.
-    pub(crate) fn learn(&mut self, ledger: &Ledger, configuration: &Arc<Configuration>) -> Result<Option<Arc<Configuration>>, Violation> {
+    pub(crate) fn record_configuration(
+        &mut self,
+        ledger: &Ledger,
+        configuration: &Arc<Configuration>,
+    ) -> Result<Option<Arc<Configuration>>, Violation> {
         let epoch = configuration.epoch;
         if let Some(known) = self.configurations.get(&epoch) {
             if known == configuration {
@@ -130,62 +134,66 @@ impl Roster {
             let message = format!("epoch {} has two configurations: {known:?} and {configuration:?}", epoch.0);
             return Err(Violation::new("configuration", message));
         }
-        let before = epoch.0.checked_sub(1).and_then(|before| self.of(Epoch(before)).cloned());
-        let Some(before) = before.filter(|before| ledger.seal_of(before.epoch).is_some_and(|sealed| sealed == **configuration)) else {
-            let message = format!("epoch {} begins without a seal that leads to it: {configuration:?}", epoch.0);
+        let before = epoch.0.checked_sub(1).and_then(|before| self.configuration_of(Epoch(before)).cloned());
+        let Some(before) =
+            before.filter(|before| ledger.next_configuration(before.epoch).is_some_and(|committed| committed == **configuration))
+        else {
+            let message = format!("epoch {} began without a matching reconfiguration entry: {configuration:?}", epoch.0);
             return Err(Violation::new("configuration", message));
         };
         for member in &configuration.members {
-            let machine = machine_named(&member.name).ok_or_else(|| Violation::new("configuration", format!("nobody is {member:?}")))?;
+            let machine =
+                machine_named(&member.name).ok_or_else(|| Violation::new("configuration", format!("no machine matches {member:?}")))?;
             if *self.machines.entry(member.id).or_insert(machine) != machine {
-                return Err(Violation::new("configuration", format!("{} has the number of another machine", member.name)));
+                return Err(Violation::new("configuration", format!("{} has the member id of another machine", member.name)));
             }
         }
-        self.check_refused(configuration)?;
+        self.check_rejected(configuration)?;
         self.configurations.insert(epoch, configuration.clone());
         Ok(Some(before))
     }
 }
 
-/// What a configuration changes in the one before it, in words that coverage counts.
-pub(crate) fn changes(before: &Configuration, next: &Configuration) -> Vec<&'static str> {
-    let mut words = Vec::new();
+/// The coverage names for the differences between two consecutive configurations.
+pub(crate) fn change_coverage_names(before: &Configuration, next: &Configuration) -> Vec<&'static str> {
+    let mut names = Vec::new();
     for member in &next.members {
-        let word = match (before.member(member.id), member.role) {
+        let name = match (before.member(member.id), member.role) {
             (None, Role::Voter) => Some("a voter came in at once"),
             (None, Role::Observer) => Some("observer added"),
             (None, Role::Promised { replaces: None }) => Some("voter added"),
             (None, Role::Promised { replaces: Some(_) }) => Some("newcomer to take another's place"),
-            (Some(was), Role::Voter) if was.role == Role::Observer => Some("observer promoted"),
-            (Some(was), Role::Voter) if !was.role.votes() => Some("promise kept"),
-            (Some(was), Role::Promised { .. }) if was.role.votes() => Some("voter rebuilt"),
-            (Some(was), _) if was.weight != member.weight => Some("vote weighed"),
-            (Some(was), _) if was.peer != member.peer => Some("member moved"),
+            (Some(previous), Role::Voter) if previous.role == Role::Observer => Some("observer promoted"),
+            (Some(previous), Role::Voter) if !previous.role.votes() => Some("promise kept"),
+            (Some(previous), Role::Promised { .. }) if previous.role.votes() => Some("voter rebuilt"),
+            (Some(previous), _) if previous.weight != member.weight => Some("vote weighed"),
+            (Some(previous), _) if previous.peer != member.peer => Some("member moved"),
             _ => None,
         };
-        words.extend(word);
+        names.extend(name);
     }
-    for gone in before.members.iter().filter(|member| next.member(member.id).is_none()) {
+    for removed in before.members.iter().filter(|member| next.member(member.id).is_none()) {
         let replaced = next.members.iter().any(|member| {
-            before.member(member.id).is_some_and(|was| was.role == (Role::Promised { replaces: Some(gone.id) })) && member.role.votes()
+            before.member(member.id).is_some_and(|previous| previous.role == (Role::Promised { replaces: Some(removed.id) }))
+                && member.role.votes()
         });
-        words.push(match (replaced, gone.role) {
+        names.push(match (replaced, removed.role) {
             (true, _) => "member replaced",
             (false, Role::Voter) => "voter removed",
             (false, _) => "observer removed",
         });
     }
     if before.strategy != next.strategy {
-        words.push("strategy switched");
+        names.push("strategy switched");
     }
     if before.level != next.level {
-        words.push("feature level in force");
+        names.push("feature level in force");
     }
     match next.voters().len() {
-        1 => words.push("a single voter is left"),
-        7.. => words.push("seven voters"),
-        count if count % 2 == 0 => words.push("an even number of voters"),
+        1 => names.push("a single voter is left"),
+        7.. => names.push("seven voters"),
+        count if count % 2 == 0 => names.push("an even number of voters"),
         _ => {}
     }
-    words
+    names
 }

@@ -2,15 +2,15 @@
 
 use concur_kv::Revision;
 
-/// Where it watches: which node, in which run of its process. And the first revision that it has not heard of.
+/// The node and process run that the watcher is connected to, and the first revision that it has not received.
 #[derive(Debug)]
 pub(crate) struct Watcher {
-    pub(crate) at: Option<(usize, u64)>,
-    pub(crate) next: Revision,
+    pub(crate) connection: Option<(usize, u64)>,
+    pub(crate) next_revision: Revision,
 }
 
 impl Watcher {
     pub(crate) fn new() -> Self {
-        Self { at: None, next: Revision(2) }
+        Self { connection: None, next_revision: Revision(2) }
     }
 }

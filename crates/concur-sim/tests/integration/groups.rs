@@ -1,35 +1,35 @@
-//! Several groups share machines, each with one log and one disk: every group keeps its promises, whatever the others do.
+//! Several groups share each machine's log and disk. Every group's invariants hold, whatever the others do.
 
-use concur_sim::{Options, Schedule, Sweeping, run, sweep};
+use concur_sim::{Options, Schedule, SweepConfig, run, sweep};
 use std::collections::BTreeSet;
 
-/// Ten seeds of each of three protocols that have little in common.
+/// The number of seeds for each of three dissimilar protocols.
 const SEEDS: u64 = 10;
 
-fn of_three_groups(name: &str) -> Options {
-    let strategy = concur_decision::find(name).expect("it is registered");
+fn three_group_options(name: &str) -> Options {
+    let strategy = concur_decision::find(name).expect("the strategy is registered");
     Options { replicas: Some(3), groups: 3, ..Options::new(strategy) }
 }
 
 #[test]
-fn groups_that_share_a_log_keep_every_promise() {
-    let mut met = BTreeSet::new();
+fn invariants_hold_for_groups_that_share_a_log() {
+    let mut covered = BTreeSet::new();
     for name in ["raft", "epaxos", "mencius"] {
-        let swept = sweep(&Sweeping { twice_every: 8, ..Sweeping::new(of_three_groups(name), 3_000_000, SEEDS) }, |_| {});
-        assert!(swept.failures.is_empty(), "{:?}", swept.failures);
-        met.extend(swept.coverage.met.into_keys());
+        let result = sweep(&SweepConfig { twice_every: 8, ..SweepConfig::new(three_group_options(name), 3_000_000, SEEDS) }, |_| {});
+        assert!(result.failures.is_empty(), "{:?}", result.failures);
+        covered.extend(result.coverage.met.into_keys());
     }
-    for word in ["log checkpoint of a quiet group", "a group came to a machine that ran for others", "a lost disk votes again"] {
-        assert!(met.contains(word), "no seed met this: {word}");
+    for counter in ["log checkpoint of a quiet group", "a group came to a machine that ran for others", "a lost disk votes again"] {
+        assert!(covered.contains(counter), "no seed covered: {counter}");
     }
 }
 
 #[test]
 fn adding_a_group_does_not_change_how_the_first_is_drawn() {
-    let several = of_three_groups("raft");
-    let alone = Options { groups: 1, ..several.clone() };
+    let several = three_group_options("raft");
+    let single = Options { groups: 1, ..several.clone() };
     for seed in 0..20 {
-        let (first, both) = (Schedule::draw(&alone, seed), Schedule::draw(&several, seed));
+        let (first, both) = (Schedule::draw(&single, seed), Schedule::draw(&several, seed));
         assert!(first.others.is_empty());
         assert_eq!(both.others.len(), 2);
         assert_eq!((&first.clients, &first.episodes, &first.wishes), (&both.clients, &both.episodes, &both.wishes), "seed {seed}");
@@ -38,6 +38,6 @@ fn adding_a_group_does_not_change_how_the_first_is_drawn() {
 
 #[test]
 fn seed_with_several_groups_is_deterministic() {
-    let schedule = Schedule::draw(&of_three_groups("raft"), 7);
+    let schedule = Schedule::draw(&three_group_options("raft"), 7);
     assert_eq!(run(&schedule).fingerprint, run(&schedule).fingerprint);
 }

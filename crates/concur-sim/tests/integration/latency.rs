@@ -19,21 +19,21 @@ fn leader_commit_takes_the_trip_to_it_plus_its_nearest_majority() {
     for strategy in strategies(Delay::Leader) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
-            let all = topology.sites.len();
+            let site_count = topology.sites.len();
             let mut measured: BTreeMap<(usize, usize), Duration> = BTreeMap::new();
-            // Whoever is elected leads; enough seeds elect everyone.
+            // The leader is elected at random; with enough seeds every site leads.
             for seed in 0..400 {
-                let site = seed as usize % all;
+                let site = seed as usize % site_count;
                 let run = measure(strategy, &topology, &[site], false, seed);
-                let leader = usize::from(run.leader.expect("somebody leads").0);
+                let leader = usize::from(run.leader.expect("a leader is elected").0);
                 let expected = topology.through_leader(&quorums, leader, site);
                 assert_eq!(run.answered[0], expected, "{} in {name}: a client at {site}, {leader} leads", strategy.traits.name);
                 measured.insert((leader, site), run.answered[0]);
-                if measured.len() == all * all {
+                if measured.len() == site_count * site_count {
                     break;
                 }
             }
-            assert_eq!(measured.len(), all * all, "{name}: every site leads in some seed");
+            assert_eq!(measured.len(), site_count * site_count, "{name}: every site leads in some seed");
         }
     }
 }
@@ -71,18 +71,18 @@ fn leaderless_conflicting_commands_take_a_second_round_trip() {
     for strategy in strategies(Delay::Fast).filter(|strategy| strategy.traits.order == Ordering::Partial) {
         for (name, topology) in topologies() {
             let quorums = quorums(&strategy, &topology);
-            let all = topology.sites.len();
-            let mut met = 0;
-            for (site, other) in (0..all).flat_map(|a| (0..all).map(move |b| (a, b))).filter(|(a, b)| a != b) {
+            let site_count = topology.sites.len();
+            let mut slow_pairs = 0;
+            for (site, other) in (0..site_count).flat_map(|a| (0..site_count).map(move |b| (a, b))).filter(|(a, b)| a != b) {
                 let run = measure(strategy, &topology, &[site, other], true, 1);
                 let Some(slow) = run.slow[0] else { continue };
-                met += 1;
+                slow_pairs += 1;
                 let expected = topology.slow(&quorums, site, other);
-                assert_eq!(slow, expected, "{} in {name}: {site} meets {other}", strategy.traits.name);
+                assert_eq!(slow, expected, "{} in {name}: {site} conflicts with {other}", strategy.traits.name);
                 let bound = topology.fast(&quorums, site) + topology.nearest(quorums.size(concur_core::Phase::Accept), site);
                 assert!(slow <= bound, "{name}: a slow path begins at the latest when a fast quorum has answered");
             }
-            assert!(met >= all, "{name}: {met} of {} pairs took the slow path", all * (all - 1));
+            assert!(slow_pairs >= site_count, "{name}: {slow_pairs} of {} pairs took the slow path", site_count * (site_count - 1));
         }
     }
 }
@@ -105,14 +105,17 @@ fn lone_write_with_prepare_takes_two_round_trips_to_a_majority() {
 fn rotating_lone_commit_waits_for_the_owners_of_skipped_slots() {
     for strategy in strategies(Delay::Turns) {
         for (name, topology) in topologies() {
-            let (quorums, all) = (quorums(&strategy, &topology), topology.sites.len());
-            for (first, then) in (0..all).flat_map(|a| (0..all).map(move |b| (a, b))) {
-                let run = measure_in_turn(strategy, &topology, &[first, then], 1);
-                let expected = [topology.in_turn(&quorums, None, first), topology.in_turn(&quorums, Some(first), then)];
-                assert_eq!(run.answered, expected, "{} in {name}: {first}, then {then}", strategy.traits.name);
+            let (quorums, site_count) = (quorums(&strategy, &topology), topology.sites.len());
+            for (first, second) in (0..site_count).flat_map(|a| (0..site_count).map(move |b| (a, b))) {
+                let run = measure_in_turn(strategy, &topology, &[first, second], 1);
+                let expected = [topology.in_turn(&quorums, None, first), topology.in_turn(&quorums, Some(first), second)];
+                assert_eq!(run.answered, expected, "{} in {name}: {first}, then {second}", strategy.traits.name);
             }
-            let farthest = |site: usize| topology.nearest(all, site);
-            assert!((0..all).all(|site| topology.in_turn(&quorums, Some(site), site) == farthest(site)), "a lone writer waits for all");
+            let farthest = |site: usize| topology.nearest(site_count, site);
+            assert!(
+                (0..site_count).all(|site| topology.in_turn(&quorums, Some(site), site) == farthest(site)),
+                "a single writer waits for all sites"
+            );
         }
     }
 }
@@ -133,34 +136,39 @@ fn rotating_commits_at_even_load_wait_for_earlier_slots() {
 
 /// Every line of the tables that `concur check --latency` prints.
 fn lines() -> impl Iterator<Item = (&'static str, Topology, Line)> {
-    let of = |(name, topology): (&'static str, Topology)| {
-        let all = concur_decision::registry().iter().flat_map(|&strategy| compare(strategy, &topology, &printed(name))).collect::<Vec<_>>();
-        all.into_iter().map(move |line| (name, topology.clone(), line))
+    let lines_of = |(name, topology): (&'static str, Topology)| {
+        let site_count =
+            concur_decision::registry().iter().flat_map(|&strategy| compare(strategy, &topology, &printed(name))).collect::<Vec<_>>();
+        site_count.into_iter().map(move |line| (name, topology.clone(), line))
     };
-    topologies().flat_map(of)
+    topologies().flat_map(lines_of)
 }
 
 #[test]
 fn latency_tables_match_closed_forms_and_published_results() {
-    let mut beyond = Vec::new();
+    let mut deviations = Vec::new();
     for (name, topology, line) in lines() {
         println!("{name} {line:?}");
         assert_eq!(line.alone, line.closed_form, "{} in {name}: a client at {}", line.strategy, line.site);
         for contended in [false, true] {
-            let Some((measured, printed)) = line.beside(contended) else { continue };
-            if measured.abs_diff(printed) * 100 > printed * tolerance(&topology) {
-                beyond.push((name, line.strategy, line.site.clone(), contended, measured, printed));
+            let Some((measured, published)) = line.measured_and_published(contended) else { continue };
+            if measured.abs_diff(published) * 100 > published * tolerance(&topology) {
+                deviations.push((name, line.strategy, line.site.clone(), contended, measured, published));
             }
         }
     }
-    let cells = beyond.iter().map(|(name, strategy, site, contended, ..)| (*name, *strategy, site.as_str(), *contended));
-    let excepted = exceptions().into_iter().map(|it| (it.topology, it.strategy, it.site, it.contended));
-    assert_eq!(cells.collect::<BTreeSet<_>>(), excepted.collect(), "further away than is tolerated, and what is said to be: {beyond:?}");
+    let cells = deviations.iter().map(|(name, strategy, site, contended, ..)| (*name, *strategy, site.as_str(), *contended));
+    let excepted = exceptions().into_iter().map(|exception| (exception.topology, exception.strategy, exception.site, exception.contended));
+    assert_eq!(
+        cells.collect::<BTreeSet<_>>(),
+        excepted.collect(),
+        "left: results outside the tolerance; right: the listed exceptions: {deviations:?}"
+    );
 }
 
 #[test]
 fn fast_paxos_contended_falls_back_to_a_coordinator_and_its_majority() {
-    let strategy = concur_decision::find("fastpaxos").expect("it is registered");
+    let strategy = concur_decision::find("fastpaxos").expect("the strategy is registered");
     for (name, topology) in topologies() {
         let quorums = quorums(&strategy, &topology);
         let lines = compare(strategy, &topology, &[]);
@@ -168,6 +176,6 @@ fn fast_paxos_contended_falls_back_to_a_coordinator_and_its_majority() {
         for (site, line) in lines.iter().enumerate() {
             assert_eq!(line.answered, topology.through_leader(&quorums, 0, site), "{name}: a client at {}", line.site);
         }
-        assert!(lines[0].answered < lines[0].closed_form, "{name}: to the coordinator a majority is nearer than a fast quorum");
+        assert!(lines[0].answered < lines[0].closed_form, "{name}: the coordinator's majority is nearer than its fast quorum");
     }
 }

@@ -1,11 +1,11 @@
 //! Integration tests of the simulator, and of every registered protocol in it.
 
-mod distance;
-mod examination;
+mod conformance;
 mod groups;
 mod latency;
 mod load;
-mod promises;
-mod published;
+mod published_results;
 mod scenarios;
-mod stored;
+mod simulator;
+mod stored_index;
+mod wide_area;

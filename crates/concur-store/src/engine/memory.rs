@@ -1,4 +1,4 @@
-//! An engine in memory, which loses everything when the process ends. A view copies the state, so use it for small states.
+//! An in-memory engine, which loses its contents when the process exits. A view copies the state, so it suits only small states.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use concur_core::GroupId;
 
-use super::{Bulk, Engine, EngineError, EngineRead, View, Write};
+use super::{Engine, EngineError, EngineReader, GroupWrite, StateView, WriteBatch};
 
-/// The engine. See the [module](self).
+/// An in-memory [`Engine`]. See the [module documentation](self).
 #[derive(Debug, Default)]
 pub struct MemoryEngine {
     groups: Arc<Groups>,
@@ -16,23 +16,23 @@ pub struct MemoryEngine {
 }
 
 #[derive(Debug, Default)]
-struct Groups(Mutex<BTreeMap<GroupId, Group>>);
+struct Groups(Mutex<BTreeMap<GroupId, GroupState>>);
 
 #[derive(Debug, Default)]
-struct Group {
+struct GroupState {
     mark: Bytes,
     table: BTreeMap<Bytes, Bytes>,
 }
 
 impl Groups {
     /// No change can panic half-way, so a poisoned lock still guards a consistent state.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Group>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupState>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn put(table: &mut BTreeMap<Bytes, Bytes>, bulk: &Bulk) {
-    for (key, value) in bulk {
+fn apply_batch(table: &mut BTreeMap<Bytes, Bytes>, batch: &WriteBatch) {
+    for (key, value) in batch {
         match value {
             Some(value) => table.insert(key.clone(), value.clone()),
             None => table.remove(key),
@@ -41,20 +41,20 @@ fn put(table: &mut BTreeMap<Bytes, Bytes>, bulk: &Bulk) {
 }
 
 impl Engine for MemoryEngine {
-    fn apply(&mut self, writes: &[Write], _durable: bool) -> Result<(), EngineError> {
+    fn apply(&mut self, writes: &[GroupWrite], _durable: bool) -> Result<(), EngineError> {
         let mut groups = self.groups.lock();
         for write in writes {
             let group = groups.entry(write.group).or_default();
-            put(&mut group.table, &write.bulk);
+            apply_batch(&mut group.table, &write.batch);
             group.mark = write.mark.clone();
         }
         Ok(())
     }
 
-    fn replace(&mut self, write: &Write) -> Result<(), EngineError> {
+    fn replace(&mut self, write: &GroupWrite) -> Result<(), EngineError> {
         let mut table = BTreeMap::new();
-        put(&mut table, &write.bulk);
-        self.groups.lock().insert(write.group, Group { mark: write.mark.clone(), table });
+        apply_batch(&mut table, &write.batch);
+        self.groups.lock().insert(write.group, GroupState { mark: write.mark.clone(), table });
         Ok(())
     }
 
@@ -63,19 +63,19 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn install(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError> {
-        put(self.installs.entry(group).or_default(), bulk);
+    fn install(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
+        apply_batch(self.installs.entry(group).or_default(), batch);
         Ok(())
     }
 
-    fn give_up_install(&mut self, group: GroupId) -> Result<(), EngineError> {
+    fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
         self.installs.remove(&group);
         Ok(())
     }
 
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError> {
         let table = self.installs.remove(&group).unwrap_or_default();
-        self.groups.lock().insert(group, Group { mark: mark.clone(), table });
+        self.groups.lock().insert(group, GroupState { mark: mark.clone(), table });
         Ok(())
     }
 
@@ -83,12 +83,12 @@ impl Engine for MemoryEngine {
         Ok(true)
     }
 
-    fn reader(&self) -> Arc<dyn EngineRead> {
+    fn reader(&self) -> Arc<dyn EngineReader> {
         self.groups.clone()
     }
 }
 
-impl EngineRead for Groups {
+impl EngineReader for Groups {
     fn groups(&self) -> Result<Vec<GroupId>, EngineError> {
         Ok(self.lock().keys().copied().collect())
     }
@@ -101,11 +101,11 @@ impl EngineRead for Groups {
         Ok(self.lock().get(&group).and_then(|group| group.table.get(key).cloned()))
     }
 
-    fn view(&self, group: GroupId) -> Result<Option<View>, EngineError> {
+    fn view(&self, group: GroupId) -> Result<Option<StateView>, EngineError> {
         let groups = self.lock();
         let view = groups.get(&group).map(|group| {
             let entries: Vec<_> = group.table.iter().map(|(key, value)| Ok((key.clone(), value.clone()))).collect();
-            View::new(group.mark.clone(), move || Ok(Box::new(entries.clone().into_iter())))
+            StateView::new(group.mark.clone(), move || Ok(Box::new(entries.clone().into_iter())))
         });
         Ok(view)
     }

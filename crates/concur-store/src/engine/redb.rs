@@ -1,25 +1,25 @@
 //! The engine on redb, a copy-on-write B-tree in one file.
 //!
-//! Each state of a group has a *generation* (`tables`). Ordinary writes change the present one. An install fills the next; its last
-//! transaction makes that the present one and drops the old. The next opening drops what an interrupted install has left.
+//! Each state of a group has a *generation* (see `tables`). Ordinary writes modify the current generation. An install fills the next one;
+//! its last transaction makes that generation current and drops the old one. The next open drops the remains of an interrupted install.
 //!
-//! redb's work is by the entry, and it verifies a file only as a whole. So entries are packed into blocks with checksums of their own
-//! (`block`), once no older program will open the file.
+//! redb's costs are per entry, and it can verify a file only as a whole. So entries are packed into blocks with their own checksums (see
+//! `block`), once no older release will open the file.
 //!
-//! A file is created under another name and renamed once it is complete. The same holds for a file that replaces one whose writes failed on
-//! a full disk. Nothing is ever written to the old file again, since what the system's cache shows of it need not be on the disk.
+//! A file is created under a temporary name and renamed once it is complete. The same applies to the replacement of a file whose writes
+//! failed on a full disk. The old file is never written again, since the page cache may show data that is not on the disk.
 //!
-//! Commits that need not be durable stay in memory and in the page cache. Durable commits save the allocator's state and use two phases
-//! (`quick repair`). That is slower, but no reply waits for it, and nothing has to be repaired after a crash.
+//! Non-durable commits stay in memory and in the page cache. Durable commits save the allocator state and use two phases (`quick repair`).
+//! That is slower, but no reply waits for it, and no repair is needed after a crash.
 
-mod ahead;
 mod block;
+mod block_pipeline;
 mod error;
-mod open;
-mod read;
-mod shared;
+mod map_reader;
+mod map_writer;
+mod shared_state;
 mod tables;
-mod write;
+mod verification;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -33,31 +33,31 @@ use bytes::Bytes;
 use concur_core::{EncodedEntries, GroupId};
 use redb::{CompactionError, Database, Durability, Error, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction};
 
-use self::ahead::{Ahead, Part};
-use self::error::error;
-pub use self::shared::EngineImage;
-use self::shared::Shared;
+use self::block_pipeline::{BlockPipeline, SnapshotPart};
+use self::error::engine_error;
+use self::map_writer::MapLayout;
+pub use self::shared_state::RedbStoredState;
+use self::shared_state::SharedState;
 pub use self::tables::ENGINE_FORMAT_VERSION;
-use self::tables::{GROUPS, META, Map, PLAIN_FORMAT, generation, is_left_over, maps, states};
-use self::write::Form;
-use super::paced::PacedFile;
-use super::thread::bulk_bytes;
-use super::{Bulk, Engine, EngineError, EngineRead, Write};
-use crate::files::{says_no_room, sync_directory};
+use self::tables::{GROUPS, META, MapTables, PLAIN_FORMAT, current_states, generation, is_orphaned, list_maps};
+use super::paced_file::PacedFile;
+use super::thread::batch_bytes;
+use super::{Engine, EngineError, EngineReader, GroupWrite, WriteBatch};
+use crate::files::{is_out_of_space, sync_directory};
 
-/// After how many bytes a part of a new state is durable: what is left for the end does not grow with the state.
+/// An install syncs after this many bytes, so that its final sync does not grow with the state.
 const INSTALL_SYNC_BYTES: usize = 128 << 20;
-/// How much of a state one transaction packs.
+/// How many bytes one transaction packs.
 const PACK_BYTES: usize = 1 << 20;
 
-/// The engine. See the [module](self).
+/// The on-disk [`Engine`]. See the [module documentation](self).
 #[derive(Debug)]
 pub struct RedbEngine {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     /// The generations that are being installed.
-    installs: BTreeMap<GroupId, Installed>,
-    /// The last generation that was begun. None is used twice in a run, so an [`EngineImage`] never shows another state.
-    begun: BTreeMap<GroupId, u64>,
+    installs: BTreeMap<GroupId, PendingInstall>,
+    /// The last generation started for each group. A process never reuses one, so a [`RedbStoredState`] never shows another state.
+    last_generation: BTreeMap<GroupId, u64>,
     format: u64,
     file: PacedFile,
     path: PathBuf,
@@ -66,92 +66,94 @@ pub struct RedbEngine {
 
 /// A state that is being installed.
 #[derive(Debug)]
-struct Installed {
+struct PendingInstall {
     generation: u64,
-    /// How much of it is not durable yet.
+    /// The bytes staged since the last sync.
     unsynced_bytes: usize,
-    ahead: Ahead,
+    pipeline: BlockPipeline,
 }
 
 impl RedbEngine {
-    /// Opens the file or creates it, with a cache of `cache_bytes`. Fails if anything in the file has changed since it was written.
+    /// Opens or creates the file, with a cache of `cache_bytes`. Fails if any part of the file is corrupt.
     pub fn open(path: &Path, cache_bytes: usize) -> Result<RedbEngine, EngineError> {
-        Self::open_early(path, cache_bytes, u64::MAX)
+        Self::open_lazily(path, cache_bytes, u64::MAX)
     }
 
-    /// The same, but of a packed file above `verified_bytes_max` it verifies only the keys. Its [images](Self::image) can be read at once, and
-    /// verify each value that is. Writes and views need [`Engine::verify`] first.
-    pub fn open_early(path: &Path, cache_bytes: usize, verified_bytes_max: u64) -> Result<RedbEngine, EngineError> {
+    /// Like [`open`](Self::open), but verifies only the keys of a packed file larger than `verified_bytes_max`. Its [stored
+    /// states](Self::stored_state) can be read at once, and verify each value as it is read. Writes and views need [`Engine::verify`]
+    /// first.
+    pub fn open_lazily(path: &Path, cache_bytes: usize, verified_bytes_max: u64) -> Result<RedbEngine, EngineError> {
         let bytes = fs::metadata(path).map_or(0, |metadata| metadata.len());
         if bytes == 0 {
             return Self::create(path, cache_bytes, |_| Ok(()));
         }
-        // An interrupted rewrite may have left a large file. If it cannot be removed, the next rewrite says so.
+        // An interrupted rewrite may have left a large file. If it cannot be removed, the next rewrite reports the error.
         drop(fs::remove_file(path.with_extension("new")));
         if bytes > verified_bytes_max
-            && let Some(preview) = open::preview(path, cache_bytes)
+            && let Some(preview) = verification::open_preview(path, cache_bytes)
         {
-            return Ok(Self::of(preview, path, cache_bytes));
+            return Ok(Self::from_database(preview, path, cache_bytes));
         }
-        let mut engine = Self::of(open::checked(path, cache_bytes).map_err(error("open"))?, path, cache_bytes);
+        let mut engine =
+            Self::from_database(verification::open_verified(path, cache_bytes).map_err(engine_error("open"))?, path, cache_bytes);
         engine.prepare()?;
-        engine.file.hurry(false);
+        engine.file.set_urgent(false);
         Ok(engine)
     }
 
-    /// The present state of a group, for its state machine, which may keep `cache_bytes_max` of it in memory. Ask before the first install.
-    pub fn image(&self, group: GroupId, cache_bytes_max: usize) -> Result<EngineImage, EngineError> {
-        Ok(EngineImage::new(&self.shared, group, self.generation(group)?, cache_bytes_max))
+    /// A handle to a group's current state for its state machine, which may cache `cache_bytes_max` of it. Call this before the first
+    /// install.
+    pub fn stored_state(&self, group: GroupId, cache_bytes_max: usize) -> Result<RedbStoredState, EngineError> {
+        Ok(RedbStoredState::new(&self.shared, group, self.generation(group)?, cache_bytes_max))
     }
 
     fn generation(&self, group: GroupId) -> Result<u64, EngineError> {
-        self.shared.read(|transaction| generation(&transaction.open_table(GROUPS)?, group)).map_err(error("read"))
+        self.shared.read(|transaction| generation(&transaction.open_table(GROUPS)?, group)).map_err(engine_error("read"))
     }
 
-    fn of((database, file): (Database, PacedFile), path: &Path, cache_bytes: usize) -> Self {
-        let (shared, path) = (Arc::new(Shared::new(database, file.clone(), path)), path.to_owned());
-        Self { shared, installs: BTreeMap::new(), begun: BTreeMap::new(), format: PLAIN_FORMAT, file, path, cache_bytes }
+    fn from_database((database, file): (Database, PacedFile), path: &Path, cache_bytes: usize) -> Self {
+        let (shared, path) = (Arc::new(SharedState::new(database, file.clone(), path)), path.to_owned());
+        Self { shared, installs: BTreeMap::new(), last_generation: BTreeMap::new(), format: PLAIN_FORMAT, file, path, cache_bytes }
     }
 
-    /// Creates and fills a new file, which replaces an existing one. If this is interrupted, the old file or the new one remains, complete.
-    /// After an error it is the old one.
+    /// Creates and fills a new file, which atomically replaces any existing one. After an error the old file remains.
     fn create(path: &Path, cache_bytes: usize, fill: impl FnOnce(&mut Self) -> Result<(), EngineError>) -> Result<Self, EngineError> {
         let temporary = path.with_extension("new");
         match fs::remove_file(&temporary) {
-            Err(refused) if refused.kind() != io::ErrorKind::NotFound => {
-                return Err(error("remove what an interrupted attempt left")(refused));
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+                return Err(engine_error("remove a leftover temporary file")(cause));
             }
             _ => {}
         }
-        let made = open::checked(&temporary, cache_bytes).map_err(error("create")).and_then(|opened| {
-            let mut engine = Self::of(opened, path, cache_bytes);
+        let created = verification::open_verified(&temporary, cache_bytes).map_err(engine_error("create")).and_then(|opened| {
+            let mut engine = Self::from_database(opened, path, cache_bytes);
             engine.prepare()?;
             fill(&mut engine)?;
-            fs::rename(&temporary, path).map_err(error("create"))?;
+            fs::rename(&temporary, path).map_err(engine_error("create"))?;
             Ok(engine)
         });
         // Frees the space. If the file cannot be removed, the next attempt removes it.
-        let engine = made.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        let engine = created.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
         if let Err(error) = sync_directory(path.parent().unwrap_or(Path::new("."))) {
             engine.file.fail(error);
         }
-        engine.file.hurry(false);
+        engine.file.set_urgent(false);
         Ok(engine)
     }
 
-    /// Copies every state, those that are being installed too, into an empty engine, durably.
+    /// Durably copies every state, including staged ones, into an empty engine.
     fn copy_to(&self, other: &mut Self) -> Result<(), EngineError> {
         if self.format > PLAIN_FORMAT {
             other.pack()?;
         }
-        let source = self.shared.database().begin_read().map_err(error("read"))?;
-        for (map, _) in maps(source.list_tables().map_err(error("read"))?) {
+        let source = self.shared.database().begin_read().map_err(engine_error("read"))?;
+        for (map, _) in list_maps(source.list_tables().map_err(engine_error("read"))?) {
             let (mut from, mut more) = (Vec::new(), true);
             while more {
-                let part = self.shared.noting(|| read::part(&source, &map, &mut from)).map_err(error("read"))?;
-                let bulk: Bulk = part.into_iter().map(|(key, value)| (key, Some(value))).collect();
-                other.transact(false, |transaction| other.put(transaction, &map, &bulk))?;
-                more = !bulk.is_empty();
+                let chunk = self.shared.guard_read(|| map_reader::read_chunk(&source, &map, &mut from)).map_err(engine_error("read"))?;
+                let batch: WriteBatch = chunk.into_iter().map(|(key, value)| (key, Some(value))).collect();
+                other.transact(false, |transaction| other.put(transaction, &map, &batch))?;
+                more = !batch.is_empty();
             }
         }
         other.transact(true, |transaction| {
@@ -163,17 +165,17 @@ impl RedbEngine {
         })
     }
 
-    /// Goes on with another database.
-    fn change_to(&mut self, database: Arc<Database>, file: PacedFile) {
+    /// Switches to another database.
+    fn switch_database(&mut self, database: Arc<Database>, file: PacedFile) {
         let old = std::mem::replace(&mut *self.shared.database_mut(), database);
         *self.shared.file.lock().unwrap_or_else(PoisonError::into_inner) = file.clone();
-        std::mem::replace(&mut self.file, file).retire();
-        // Closing it takes long, and readers do not wait for that.
+        std::mem::replace(&mut self.file, file).disable_reads();
+        // Closing is slow, so it happens outside the lock, where it does not block readers.
         drop(old);
     }
 
-    /// Removes a file whose creation was cut short: it lacks its magic number, which is written last. Call this only where nothing can have
-    /// been stored; elsewhere such a file is damaged.
+    /// Removes a file whose creation was interrupted: it lacks the magic number, which is written last. Call this only if nothing can have
+    /// been stored; otherwise such a file is damaged.
     pub fn discard_unfinished(path: &Path) -> io::Result<bool> {
         let mut magic = [0; 9];
         let unfinished = match File::open(path).and_then(|mut file| file.read_exact(&mut magic)) {
@@ -188,85 +190,91 @@ impl RedbEngine {
         Ok(unfinished)
     }
 
-    /// Checks the format of a verified file, and drops what interrupted installs left.
+    /// Checks the format of a verified file, and drops the remains of interrupted installs.
     fn prepare(&mut self) -> Result<(), EngineError> {
-        let transaction = self.begin(true)?;
+        let transaction = self.begin_write(true)?;
         let format = || Ok::<_, Error>(transaction.open_table(META)?.entry("format")?.or_insert(PLAIN_FORMAT)?.value());
-        self.format = format().map_err(error("open"))?;
+        self.format = format().map_err(engine_error("open"))?;
         if self.format > ENGINE_FORMAT_VERSION {
-            return Err(newer(self.format));
+            return Err(newer_format_error(self.format));
         }
-        let tidy = || {
-            let (states, maps) = (states(&transaction.open_table(GROUPS)?)?, maps(transaction.list_tables()?));
+        let clean_up = || {
+            let (states, maps) = (current_states(&transaction.open_table(GROUPS)?)?, list_maps(transaction.list_tables()?));
             self.shared.is_packed.store(self.format > PLAIN_FORMAT && maps.iter().all(|(_, is_plain)| !is_plain), Ordering::Relaxed);
-            maps.iter().filter(|(map, _)| is_left_over(map, &states)).try_for_each(|(map, _)| map.delete(&transaction))
+            maps.iter().filter(|(map, _)| is_orphaned(map, &states)).try_for_each(|(map, _)| map.delete(&transaction))
         };
-        tidy().map_err(error("open"))?;
+        clean_up().map_err(engine_error("open"))?;
         drop(self.shared.verified.set(Ok(())));
         self.commit(transaction)
     }
 
-    fn put(&self, transaction: &WriteTransaction, map: &Map, bulk: &Bulk) -> Result<(), Error> {
-        write::put(transaction, map, self.form(transaction, map)?, bulk.iter().map(|(key, value)| (&key[..], value.as_deref())))
+    fn put(&self, transaction: &WriteTransaction, map: &MapTables, batch: &WriteBatch) -> Result<(), Error> {
+        map_writer::put(transaction, map, self.map_layout(transaction, map)?, batch.iter().map(|(key, value)| (&key[..], value.as_deref())))
     }
 
-    fn put_parts(&self, transaction: &WriteTransaction, map: &Map, parts: impl IntoIterator<Item = Part>) -> Result<(), Error> {
-        parts.into_iter().try_for_each(|part| write::put_part(transaction, map, self.form(transaction, map)?, part))
+    fn put_parts(
+        &self,
+        transaction: &WriteTransaction,
+        map: &MapTables,
+        parts: impl IntoIterator<Item = SnapshotPart>,
+    ) -> Result<(), Error> {
+        parts.into_iter().try_for_each(|chunk| map_writer::put_part(transaction, map, self.map_layout(transaction, map)?, chunk))
     }
 
-    fn form(&self, transaction: &WriteTransaction, map: &Map) -> Result<Form, Error> {
+    fn map_layout(&self, transaction: &WriteTransaction, map: &MapTables) -> Result<MapLayout, Error> {
         Ok(match self.format {
-            PLAIN_FORMAT => Form::Plain,
-            _ if !self.shared.is_packed() && maps(transaction.list_tables()?).contains(&(map.clone(), true)) => Form::Packing,
-            _ => Form::Packed,
+            PLAIN_FORMAT => MapLayout::Plain,
+            _ if !self.shared.is_packed() && list_maps(transaction.list_tables()?).contains(&(map.clone(), true)) => MapLayout::Packing,
+            _ => MapLayout::Packed,
         })
     }
 
-    /// The state that is being installed, whether it is to be durable after so many more bytes, and its parts that wait.
-    fn installing(&mut self, group: GroupId, bytes: usize) -> Result<(Map, bool, &mut Ahead), EngineError> {
-        let installed = self.installs.get_mut(&group).ok_or_else(not_begun)?;
-        installed.unsynced_bytes += bytes;
-        let durable = installed.unsynced_bytes >= INSTALL_SYNC_BYTES;
+    /// Accounts for `bytes` more of an install. Returns the staged map, whether this transaction must be durable, and the pipeline of
+    /// pending parts.
+    fn advance_install(&mut self, group: GroupId, bytes: usize) -> Result<(MapTables, bool, &mut BlockPipeline), EngineError> {
+        let install = self.installs.get_mut(&group).ok_or_else(no_install_error)?;
+        install.unsynced_bytes += bytes;
+        let durable = install.unsynced_bytes >= INSTALL_SYNC_BYTES;
         if durable {
-            installed.unsynced_bytes = 0;
+            install.unsynced_bytes = 0;
         }
-        Ok((Map::state(group, installed.generation), durable, &mut installed.ahead))
+        Ok((MapTables::state(group, install.generation), durable, &mut install.pipeline))
     }
 
-    /// Lets the disk fail.
+    /// Simulates a full disk.
     #[cfg(test)]
-    pub(super) fn fill_disk(&self) {
+    pub(super) fn inject_disk_full(&self) {
         self.file.fail(io::ErrorKind::StorageFull.into());
     }
 
     fn transact(&self, durable: bool, change: impl FnOnce(&WriteTransaction) -> Result<(), Error>) -> Result<(), EngineError> {
         let unverified = || EngineError { operation: "write", full: false, message: "its file is not verified yet".into() };
         self.shared.verified.get().ok_or_else(unverified)?.clone()?;
-        let transaction = self.begin(durable)?;
-        self.shared.noting(|| change(&transaction)).map_err(error("write"))?;
+        let transaction = self.begin_write(durable)?;
+        self.shared.guard_read(|| change(&transaction)).map_err(engine_error("write"))?;
         self.commit(transaction)
     }
 
-    fn begin(&self, durable: bool) -> Result<WriteTransaction, EngineError> {
-        let mut transaction = self.shared.database().begin_write().map_err(error("begin a transaction"))?;
+    fn begin_write(&self, durable: bool) -> Result<WriteTransaction, EngineError> {
+        let mut transaction = self.shared.database().begin_write().map_err(engine_error("begin a transaction"))?;
         transaction.set_quick_repair(durable);
         let durability = if durable { Durability::Immediate } else { Durability::None };
-        transaction.set_durability(durability).map_err(error("begin a transaction"))?;
+        transaction.set_durability(durability).map_err(engine_error("begin a transaction"))?;
         Ok(transaction)
     }
 
     fn commit(&self, transaction: WriteTransaction) -> Result<(), EngineError> {
-        transaction.commit().map_err(error("commit"))?;
-        self.file.relieve();
-        self.stalled().map_or(Ok(()), Err)
+        transaction.commit().map_err(engine_error("commit"))?;
+        self.file.flush_if_needed();
+        self.stall_error().map_or(Ok(()), Err)
     }
 }
 
 impl Drop for RedbEngine {
     fn drop(&mut self) {
         let closed = || Err(EngineError { operation: "read", full: false, message: "it is closed".into() });
-        if self.shared.verified.get_or_init(closed).is_err() && self.file.is_unchanging() {
-            // Closing is a commit, which damage makes panic. A preview holds no lock, and has nothing to write.
+        if self.shared.verified.get_or_init(closed).is_err() && self.file.is_read_only() {
+            // Closing commits, which can panic on a corrupt file. A preview holds no lock and has nothing to write, so it is leaked.
             std::mem::forget(self.shared.database().clone());
         }
     }
@@ -277,36 +285,36 @@ impl Engine for RedbEngine {
         if let Some(verified) = self.shared.verified.get() {
             return verified.clone();
         }
-        let unreadable = |source| EngineError { operation: EngineError::DAMAGED, ..error("open")(source) };
-        let verified = open::checked(&self.path, self.cache_bytes).map_err(unreadable).and_then(|(database, file)| {
-            self.change_to(Arc::new(database), file);
+        let unreadable = |source| EngineError { operation: EngineError::READ_OPERATION, ..engine_error("open")(source) };
+        let verified = verification::open_verified(&self.path, self.cache_bytes).map_err(unreadable).and_then(|(database, file)| {
+            self.switch_database(Arc::new(database), file);
             self.prepare()
         });
         drop(self.shared.verified.set(verified.clone()));
         verified
     }
 
-    fn apply(&mut self, writes: &[Write], durable: bool) -> Result<(), EngineError> {
+    fn apply(&mut self, writes: &[GroupWrite], durable: bool) -> Result<(), EngineError> {
         self.transact(durable, |transaction| {
             let mut groups = transaction.open_table(GROUPS)?;
             for write in writes {
                 let generation = generation(&groups, write.group)?;
-                self.put(transaction, &Map::state(write.group, generation), &write.bulk)?;
+                self.put(transaction, &MapTables::state(write.group, generation), &write.batch)?;
                 groups.insert(write.group.0, (generation, &write.mark[..]))?;
             }
             Ok(())
         })
     }
 
-    fn replace(&mut self, write: &Write) -> Result<(), EngineError> {
-        let map = Map::state(write.group, self.generation(write.group)?);
-        let bulk = self.shared.read(|transaction| difference(transaction, &map, &write.bulk)).map_err(error("read"))?;
-        self.apply(&[Write { group: write.group, bulk, mark: write.mark.clone() }], false)
+    fn replace(&mut self, write: &GroupWrite) -> Result<(), EngineError> {
+        let map = MapTables::state(write.group, self.generation(write.group)?);
+        let batch = self.shared.read(|transaction| diff_state(transaction, &map, &write.batch)).map_err(engine_error("read"))?;
+        self.apply(&[GroupWrite { group: write.group, batch, mark: write.mark.clone() }], false)
     }
 
-    fn write_index(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError> {
-        let index = Map::state(group, self.generation(group)?).index();
-        self.transact(false, |transaction| self.put(transaction, &index, bulk))
+    fn write_index(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
+        let index = MapTables::state(group, self.generation(group)?).index();
+        self.transact(false, |transaction| self.put(transaction, &index, batch))
     }
 
     fn pack(&mut self) -> Result<(), EngineError> {
@@ -316,50 +324,51 @@ impl Engine for RedbEngine {
         self.format = ENGINE_FORMAT_VERSION;
         self.transact(false, |transaction| {
             transaction.open_table(META)?.insert("format", self.format)?;
-            let mut plain = maps(transaction.list_tables()?).into_iter().filter(|(_, is_plain)| *is_plain);
-            let is_done = plain.next().map_or(Ok(true), |(map, _)| write::pack(transaction, &map, PACK_BYTES))?;
+            let mut plain = list_maps(transaction.list_tables()?).into_iter().filter(|(_, is_plain)| *is_plain);
+            let is_done = plain.next().map_or(Ok(true), |(map, _)| map_writer::pack(transaction, &map, PACK_BYTES))?;
             self.shared.is_packed.store(is_done && plain.next().is_none(), Ordering::Relaxed);
             Ok(())
         })
     }
 
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError> {
-        let next = self.generation(group)?.max(self.begun.get(&group).copied().unwrap_or(0)) + 1;
-        self.begun.insert(group, next);
-        let given_up = self.installs.insert(group, Installed { generation: next, unsynced_bytes: 0, ahead: Ahead::start() });
-        self.file.hurry(true);
+        let next = self.generation(group)?.max(self.last_generation.get(&group).copied().unwrap_or(0)) + 1;
+        self.last_generation.insert(group, next);
+        let aborted = self.installs.insert(group, PendingInstall { generation: next, unsynced_bytes: 0, pipeline: BlockPipeline::start() });
+        self.file.set_urgent(true);
         self.transact(false, |transaction| {
-            given_up.map_or(Ok(()), |given_up| Map::state(group, given_up.generation).delete(transaction))?;
-            self.put(transaction, &Map::state(group, next), &Bulk::new())
+            aborted.map_or(Ok(()), |aborted| MapTables::state(group, aborted.generation).delete(transaction))?;
+            self.put(transaction, &MapTables::state(group, next), &WriteBatch::new())
         })
     }
 
-    fn install(&mut self, group: GroupId, bulk: &Bulk) -> Result<(), EngineError> {
-        let (map, durable, ahead) = self.installing(group, bulk_bytes(bulk))?;
-        let earlier: Vec<Part> = ahead.collect();
-        self.transact(durable, |transaction| self.put_parts(transaction, &map, earlier).and_then(|()| self.put(transaction, &map, bulk)))
+    fn install(&mut self, group: GroupId, batch: &WriteBatch) -> Result<(), EngineError> {
+        let (map, durable, pipeline) = self.advance_install(group, batch_bytes(batch))?;
+        let earlier: Vec<SnapshotPart> = pipeline.collect();
+        self.transact(durable, |transaction| self.put_parts(transaction, &map, earlier).and_then(|()| self.put(transaction, &map, batch)))
     }
 
     fn install_encoded(&mut self, group: GroupId, entries: &EncodedEntries) -> Result<(), EngineError> {
-        let (map, durable, ahead) = self.installing(group, entries.size_bytes())?;
-        let oldest = ahead.push(entries);
+        let (map, durable, pipeline) = self.advance_install(group, entries.size_bytes())?;
+        let oldest = pipeline.push(entries);
         self.transact(durable, |transaction| self.put_parts(transaction, &map, oldest))
     }
 
-    fn give_up_install(&mut self, group: GroupId) -> Result<(), EngineError> {
-        let Some(given_up) = self.installs.remove(&group) else { return Ok(()) };
-        self.transact(false, |transaction| Map::state(group, given_up.generation).delete(transaction)).inspect(|()| self.hurry(false))
+    fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
+        let Some(aborted) = self.installs.remove(&group) else { return Ok(()) };
+        self.transact(false, |transaction| MapTables::state(group, aborted.generation).delete(transaction))
+            .inspect(|()| self.set_urgent(false))
     }
 
     fn finish_install(&mut self, group: GroupId, mark: &Bytes) -> Result<(), EngineError> {
-        let Installed { generation: next, ahead, .. } = self.installs.remove(&group).ok_or_else(not_begun)?;
-        let present = Map::state(group, self.generation(group)?);
+        let PendingInstall { generation: next, pipeline, .. } = self.installs.remove(&group).ok_or_else(no_install_error)?;
+        let current = MapTables::state(group, self.generation(group)?);
         let finish = |transaction: &WriteTransaction| {
-            self.put_parts(transaction, &Map::state(group, next), ahead)?;
+            self.put_parts(transaction, &MapTables::state(group, next), pipeline)?;
             transaction.open_table(GROUPS)?.insert(group.0, (next, &mark[..]))?;
-            present.delete(transaction)
+            current.delete(transaction)
         };
-        self.transact(true, finish).inspect(|()| self.hurry(false))
+        self.transact(true, finish).inspect(|()| self.set_urgent(false))
     }
 
     fn compact(&mut self) -> Result<bool, EngineError> {
@@ -367,67 +376,67 @@ impl Engine for RedbEngine {
         let mut database = self.shared.database_mut();
         let Some(database) = Arc::get_mut(&mut database) else { return Ok(false) };
         match database.compact() {
-            Ok(_) => self.stalled().map_or(Ok(true), Err),
+            Ok(_) => self.stall_error().map_or(Ok(true), Err),
             Err(CompactionError::TransactionInProgress) => Ok(false),
-            Err(source) => Err(error("compact")(source)),
+            Err(source) => Err(engine_error("compact")(source)),
         }
     }
 
     fn rewrite(&mut self, free_bytes: u64) -> Result<(), EngineError> {
         self.verify()?;
-        let stats = self.begin(false)?.stats().map_err(error("read"))?;
-        // Pages are not filled to the brim.
+        let stats = self.begin_write(false)?.stats().map_err(engine_error("read"))?;
+        // Allow for partly filled pages.
         let needed = (stats.stored_bytes() + stats.metadata_bytes()) * 3 / 2 + (2 << 20);
         if needed > free_bytes {
-            let message = format!("that takes {needed} bytes, and {free_bytes} are free");
+            let message = format!("it needs {needed} bytes, but only {free_bytes} are free");
             return Err(EngineError { operation: "write a new file", full: true, message });
         }
         let new = Self::create(&self.path, self.cache_bytes, |new| self.copy_to(new))?;
-        self.change_to(new.shared.database().clone(), new.file.clone());
-        self.stalled().map_or(Ok(()), Err)
+        self.switch_database(new.shared.database().clone(), new.file.clone());
+        self.stall_error().map_or(Ok(()), Err)
     }
 
-    fn is_viewed(&self) -> bool {
+    fn has_open_views(&self) -> bool {
         Arc::strong_count(&self.shared.database()) > 1
     }
 
-    fn stalled(&self) -> Option<EngineError> {
-        self.file.failure().map(|why| EngineError { operation: "write", full: says_no_room(why), message: why.to_string() })
+    fn stall_error(&self) -> Option<EngineError> {
+        self.file.failure().map(|cause| EngineError { operation: "write", full: is_out_of_space(cause), message: cause.to_string() })
     }
 
-    fn hurry(&mut self, hurried: bool) {
-        self.file.hurry(hurried || !self.installs.is_empty());
+    fn set_urgent(&mut self, urgent: bool) {
+        self.file.set_urgent(urgent || !self.installs.is_empty());
     }
 
-    fn slowest_sync(&mut self) -> Option<Duration> {
-        self.file.slowest()
+    fn take_slowest_sync(&mut self) -> Option<Duration> {
+        self.file.take_slowest_sync()
     }
 
-    fn reader(&self) -> Arc<dyn EngineRead> {
+    fn reader(&self) -> Arc<dyn EngineReader> {
         self.shared.clone()
     }
 }
 
-/// The changes that make a map equal to `wanted`.
-fn difference(transaction: &ReadTransaction, map: &Map, wanted: &Bulk) -> Result<Bulk, Error> {
-    let mut wanted: BTreeMap<&[u8], &Option<Bytes>> = wanted.iter().map(|(key, value)| (&key[..], value)).collect();
-    let mut gone = Vec::new();
-    read::scan(transaction, map, &[], |key, value| {
-        match wanted.get(key) {
-            Some(Some(same)) if same == value => drop(wanted.remove(key)),
+/// The changes that make a map equal to `target`.
+fn diff_state(transaction: &ReadTransaction, map: &MapTables, target: &WriteBatch) -> Result<WriteBatch, Error> {
+    let mut target: BTreeMap<&[u8], &Option<Bytes>> = target.iter().map(|(key, value)| (&key[..], value)).collect();
+    let mut removed = Vec::new();
+    map_reader::scan(transaction, map, &[], |key, value| {
+        match target.get(key) {
+            Some(Some(unchanged)) if unchanged == value => drop(target.remove(key)),
             Some(_) => {}
-            None => gone.push((Bytes::copy_from_slice(key), None)),
+            None => removed.push((Bytes::copy_from_slice(key), None)),
         }
         true
     })?;
-    Ok(gone.into_iter().chain(wanted.into_iter().map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()))).collect())
+    Ok(removed.into_iter().chain(target.into_iter().map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()))).collect())
 }
 
-fn newer(found: u64) -> EngineError {
-    let message = format!("its format is {found}, and this program reads up to {ENGINE_FORMAT_VERSION}; start a newer concur");
+fn newer_format_error(found: u64) -> EngineError {
+    let message = format!("its format is {found}, but this release reads formats up to {ENGINE_FORMAT_VERSION}; start a newer concur");
     EngineError { operation: "open", full: false, message }
 }
 
-fn not_begun() -> EngineError {
-    EngineError { operation: "install", full: false, message: "no install was begun".into() }
+fn no_install_error() -> EngineError {
+    EngineError { operation: "install", full: false, message: "no install is in progress".into() }
 }

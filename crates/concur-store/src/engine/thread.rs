@@ -1,11 +1,11 @@
-//! Runs an engine on its own thread.
+//! `EngineThread` runs an engine on its own thread.
 //!
-//! Commands come through a queue that is bounded in number and in bytes. If it is full, a command is handed back and its owner keeps it.
-//! Writes that wait together become one transaction. A transaction is durable after so many bytes or
-//! transactions, or on request. There is no timer: whoever wants one sends [`EngineCommand::Sync`].
+//! Commands arrive through a queue that is bounded in count and in bytes. If the queue is full, the command is returned to the caller.
+//! Consecutive queued writes are coalesced into one transaction. A transaction is made durable after a number of bytes or transactions, or
+//! on request. There is no timer: the owner sends [`EngineCommand::Sync`] if it wants periodic syncs.
 //!
-//! While the engine is stalled, commands are carried out and nothing is reported durable.
-//! Any other error is reported once. From then on every command is refused, and what waited is dropped.
+//! While the engine is stalled, commands are executed but nothing is reported as durable. Any other error is reported once. From then on
+//! every command is rejected, and queued commands are dropped.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,27 +18,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use concur_core::{EncodedEntries, GroupId};
 
-use super::{Bulk, Engine, EngineError, EngineRead, Write};
+use super::{Engine, EngineError, EngineReader, GroupWrite, WriteBatch};
 
-/// What a command counts in bytes besides its keys and values.
-const COMMAND_BYTES: usize = 64;
+/// The bytes charged for a command in addition to its keys and values.
+const COMMAND_OVERHEAD_BYTES: usize = 64;
 
-/// If more than this waits, the engine no longer pauses between its writes: an epoch change or a joining member waits until it has caught
-/// up.
+/// Above this backlog the engine stops pausing between writes, because an epoch change or a joining member waits for it to catch up.
 const BACKLOG_BYTES: usize = 1 << 20;
 
 /// Limits and intervals of an [`EngineThread`].
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
-    /// How many commands may wait.
+    /// The maximum number of queued commands.
     pub queue_max: usize,
-    /// How many bytes of keys, values and marks may wait. A single larger command is taken if nothing else waits.
+    /// The maximum queued bytes of keys, values and marks. A single larger command is accepted if the queue is empty.
     pub queue_bytes_max: usize,
-    /// How many waiting bytes one transaction takes.
+    /// The size at which a transaction stops coalescing queued writes.
     pub transaction_bytes_max: usize,
-    /// After how many bytes a transaction is durable.
+    /// Sync after this many bytes.
     pub sync_bytes: usize,
-    /// After how many transactions one is durable.
+    /// Sync after this many transactions.
     pub sync_transactions: usize,
 }
 
@@ -54,75 +53,75 @@ impl Default for EngineOptions {
     }
 }
 
-/// A command for the thread. Commands are carried out in the order in which they were submitted.
+/// A command for the engine thread. Commands are executed in submission order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EngineCommand {
     /// Apply changes to a group's state.
-    Write(Write),
-    /// Make a group's state equal to this one.
-    Replace(Write),
+    Write(GroupWrite),
+    /// Replace a group's state with these entries.
+    Replace(GroupWrite),
     /// Change the stored index of a group's state.
-    Index(GroupId, Bulk),
+    WriteIndex(GroupId, WriteBatch),
     /// See [`Engine::pack`].
     Pack,
-    /// Make everything before durable.
+    /// Make all earlier commands durable.
     Sync,
-    /// Begin to collect a new state for a group.
+    /// Start staging a new state for a group.
     BeginInstall(GroupId),
-    /// Add entries to it.
-    Install(GroupId, Bulk),
-    /// The same as a peer sent them.
+    /// Add entries to the staged state.
+    Install(GroupId, WriteBatch),
+    /// Add entries in their wire encoding to the staged state.
     InstallEncoded(GroupId, EncodedEntries),
-    /// Drop it.
-    GiveUpInstall(GroupId),
-    /// Replace the group's state by it, at this mark.
+    /// Discard the staged state.
+    AbortInstall(GroupId),
+    /// Replace the group's state with the staged one, at this mark.
     FinishInstall(GroupId, Bytes),
-    /// Report [`EngineEvent::Told`] when everything before is done.
-    Tell(u64),
-    /// Return unused space to the file system, and report whether that was done. Readers wait meanwhile.
+    /// Report [`EngineEvent::Completed`] with this id once all earlier commands are done.
+    Barrier(u64),
+    /// Return unused space to the file system, and report whether that succeeded. Blocks readers meanwhile.
     Compact(u64),
-    /// The same by a new file, for which no reader waits, if that fits into so many free bytes.
+    /// Like `Compact`, but writes a new file without blocking readers, if it fits. The fields are the id and the free bytes.
     Defragment(u64, u64),
-    /// End a stall by a new file, if that fits into so many free bytes.
+    /// End a stall by writing a new file, if it fits into this many free bytes.
     Rewrite(u64),
 }
 
-/// What the thread reports. The callback runs on the engine's thread, so pass the event on and return.
+/// An event from the engine thread. The callback runs on that thread, so it should forward the event and return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EngineEvent {
     /// Readers of the engine see a group's state up to this mark.
     Written(GroupId, Bytes),
     /// A group's state is durable up to this mark.
     Durable(GroupId, Bytes),
-    /// The answer to the command with this number; for a compaction, whether it was done.
-    Told(u64, bool),
-    /// A transaction is durable. This is how long the slowest of its syncs took.
+    /// The command with this id has completed. For a compaction, the flag is whether it was performed.
+    Completed(u64, bool),
+    /// A transaction is durable; the duration is that of its slowest sync.
     Synced(Duration),
-    /// The disk has refused a write: see [`Engine::stalled`].
+    /// A disk write failed; see [`Engine::stall_error`].
     Stalled(EngineError),
-    /// The answer to [`EngineCommand::Rewrite`].
+    /// The result of [`EngineCommand::Rewrite`].
     Rewritten(Result<(), EngineError>),
     /// The engine failed. This is the last event.
     Failed(EngineError),
 }
 
-/// Why a command was not taken.
+/// The reason a command was not queued.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refused {
-    /// The queue is full; the command is handed back.
+pub enum SubmitError {
+    /// The queue is full; the command is returned.
     Busy(EngineCommand),
     /// The engine failed.
     Failed(EngineError),
 }
 
-/// The handle of the thread. Dropping it carries out the waiting commands, makes them durable, and waits for that.
+/// The handle of the engine thread. Dropping it executes the queued commands, syncs, and joins the thread.
 pub struct EngineThread {
     queue: Option<SyncSender<EngineCommand>>,
     queued_bytes: Arc<AtomicUsize>,
     queue_bytes_max: usize,
-    awaited: Arc<AtomicBool>,
+    sync_awaited: Arc<AtomicBool>,
     failed: Arc<OnceLock<EngineError>>,
-    reader: Arc<dyn EngineRead>,
+    reader: Arc<dyn EngineReader>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -135,7 +134,7 @@ impl EngineThread {
     ) -> io::Result<EngineThread> {
         let (queue, commands) = sync_channel(options.queue_max.max(1));
         let (queued_bytes, failed) = (Arc::new(AtomicUsize::new(0)), Arc::new(OnceLock::new()));
-        let (reader, awaited) = (engine.reader(), Arc::<AtomicBool>::default());
+        let (reader, sync_awaited) = (engine.reader(), Arc::<AtomicBool>::default());
         let worker = Worker {
             engine,
             options,
@@ -147,49 +146,49 @@ impl EngineThread {
             unsynced_bytes: 0,
             unsynced_transactions: 0,
             stalled: false,
-            awaited: awaited.clone(),
+            sync_awaited: sync_awaited.clone(),
         };
         let thread = thread::Builder::new().name("engine".into()).spawn(move || worker.run())?;
         let queue_bytes_max = options.queue_bytes_max;
-        Ok(EngineThread { queue: Some(queue), queued_bytes, queue_bytes_max, awaited, failed, reader, thread: Some(thread) })
+        Ok(EngineThread { queue: Some(queue), queued_bytes, queue_bytes_max, sync_awaited, failed, reader, thread: Some(thread) })
     }
 
     /// Queues a command. Never blocks.
-    pub fn submit(&self, command: EngineCommand) -> Result<(), Refused> {
+    pub fn submit(&self, command: EngineCommand) -> Result<(), SubmitError> {
         if let Some(error) = self.failed.get() {
-            return Err(Refused::Failed(error.clone()));
+            return Err(SubmitError::Failed(error.clone()));
         }
         let Some(queue) = &self.queue else {
-            return Err(Refused::Busy(command));
+            return Err(SubmitError::Busy(command));
         };
         let bytes = command_bytes(&command);
         let waiting = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         if waiting > 0 && waiting + bytes > self.queue_bytes_max {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err(Refused::Busy(command));
+            return Err(SubmitError::Busy(command));
         }
         queue.try_send(command).map_err(|error| {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             match error {
-                TrySendError::Full(command) => Refused::Busy(command),
-                TrySendError::Disconnected(_) => Refused::Failed(self.failed.get().cloned().unwrap_or_else(gone)),
+                TrySendError::Full(command) => SubmitError::Busy(command),
+                TrySendError::Disconnected(_) => SubmitError::Failed(self.failed.get().cloned().unwrap_or_else(thread_exited_error)),
             }
         })
     }
 
-    /// Has the engine write without pauses, up to and including an [`EngineCommand::Sync`] behind which nothing waits.
-    pub fn hurry(&self) {
-        self.awaited.store(true, Ordering::Relaxed);
-        self.reader.hurry();
+    /// Makes the engine write without pauses, until it has executed an [`EngineCommand::Sync`] with nothing queued behind it.
+    pub fn expedite_sync(&self) {
+        self.sync_awaited.store(true, Ordering::Relaxed);
+        self.reader.set_urgent();
     }
 
-    /// How many bytes wait in the queue.
+    /// The number of queued bytes.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// The reading side of the engine, for any thread.
-    pub fn reader(&self) -> Arc<dyn EngineRead> {
+    /// A reader for the engine, usable from any thread.
+    pub fn reader(&self) -> Arc<dyn EngineReader> {
         self.reader.clone()
     }
 }
@@ -220,51 +219,51 @@ struct Worker<E, R> {
     commands: Receiver<EngineCommand>,
     queued_bytes: Arc<AtomicUsize>,
     failed: Arc<OnceLock<EngineError>>,
-    /// The marks that are written and not durable.
+    /// The marks that are written but not yet durable.
     unsynced: BTreeMap<GroupId, Bytes>,
     unsynced_bytes: usize,
     unsynced_transactions: usize,
     /// Whether a stall was reported.
     stalled: bool,
-    /// Whether somebody waits for the next sync.
-    awaited: Arc<AtomicBool>,
+    /// Whether a caller is waiting for the next sync.
+    sync_awaited: Arc<AtomicBool>,
 }
 
 impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
     fn run(mut self) {
-        let ended = self.call(E::verify).and_then(|()| self.serve()).and_then(|()| self.sync());
-        if let Err(error) = ended {
-            // Set before the report, so that whoever hears of the failure finds commands refused.
+        let result = self.call(E::verify).and_then(|()| self.serve()).and_then(|()| self.sync());
+        if let Err(error) = result {
+            // Set before the report, so that commands are already rejected when the failure event arrives.
             drop(self.failed.set(error.clone()));
             (self.report)(EngineEvent::Failed(error));
         }
     }
 
-    /// Carries out commands until the handle is dropped.
+    /// Executes commands until the handle is dropped.
     fn serve(&mut self) -> Result<(), EngineError> {
         let mut next = self.commands.recv().ok();
         while let Some(command) = next {
             let waiting = self.queued_bytes.fetch_sub(command_bytes(&command), Ordering::Relaxed);
-            // An earlier sync must not use up the hurry.
-            let is_last_sync = command == EngineCommand::Sync && waiting == COMMAND_BYTES;
-            let is_awaited = self.awaited.fetch_and(!is_last_sync, Ordering::Relaxed);
-            self.engine.hurry(is_awaited || waiting > BACKLOG_BYTES);
-            next = self.carry_out(command)?.or_else(|| self.commands.recv().ok());
+            // Only the last queued sync may end urgent mode.
+            let is_last_sync = command == EngineCommand::Sync && waiting == COMMAND_OVERHEAD_BYTES;
+            let is_awaited = self.sync_awaited.fetch_and(!is_last_sync, Ordering::Relaxed);
+            self.engine.set_urgent(is_awaited || waiting > BACKLOG_BYTES);
+            next = self.execute(command)?.or_else(|| self.commands.recv().ok());
         }
         Ok(())
     }
 
-    /// Applies a write together with those that wait behind it. Returns the command after them, if it took one from the queue.
-    fn write(&mut self, first: Write) -> Result<Option<EngineCommand>, EngineError> {
+    /// Applies a write together with the writes queued behind it. Returns the next command, if it dequeued one.
+    fn write(&mut self, first: GroupWrite) -> Result<Option<EngineCommand>, EngineError> {
         let mut bytes = write_bytes(&first);
         let mut writes = vec![first];
         let mut next = None;
         while bytes < self.options.transaction_bytes_max {
             match self.commands.try_recv() {
                 Ok(EngineCommand::Write(write)) => {
-                    let more = write_bytes(&write);
-                    self.queued_bytes.fetch_sub(more, Ordering::Relaxed);
-                    bytes += more;
+                    let extra_bytes = write_bytes(&write);
+                    self.queued_bytes.fetch_sub(extra_bytes, Ordering::Relaxed);
+                    bytes += extra_bytes;
                     writes.push(write);
                 }
                 Ok(other) => {
@@ -284,68 +283,68 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
             self.unsynced.insert(group, mark);
         }
         if durable {
-            self.synced();
+            self.report_durable();
         }
         Ok(next)
     }
 
-    /// Returns the command after this one, if it took one from the queue.
-    fn carry_out(&mut self, command: EngineCommand) -> Result<Option<EngineCommand>, EngineError> {
+    /// Executes a command. Returns the next command, if it dequeued one.
+    fn execute(&mut self, command: EngineCommand) -> Result<Option<EngineCommand>, EngineError> {
         match command {
             EngineCommand::Write(write) => return self.write(write),
-            EngineCommand::Install(group, bulk) => self.call(|engine| engine.install(group, &bulk))?,
+            EngineCommand::Install(group, batch) => self.call(|engine| engine.install(group, &batch))?,
             EngineCommand::InstallEncoded(group, entries) => self.call(|engine| engine.install_encoded(group, &entries))?,
             EngineCommand::Replace(write) => {
                 self.call(|engine| engine.replace(&write))?;
                 (self.report)(EngineEvent::Written(write.group, write.mark.clone()));
                 self.unsynced.insert(write.group, write.mark);
             }
-            EngineCommand::Index(group, bulk) => {
-                self.call(|engine| engine.write_index(group, &bulk))?;
+            EngineCommand::WriteIndex(group, batch) => {
+                self.call(|engine| engine.write_index(group, &batch))?;
                 self.unsynced_transactions += 1;
             }
-            // It would move the whole state into memory.
+            // Packing while stalled would move the whole state into memory.
             EngineCommand::Pack if self.stalled => {}
             EngineCommand::Pack => {
                 self.call(E::pack)?;
                 self.unsynced_transactions += 1;
             }
             EngineCommand::Sync => self.sync()?,
-            EngineCommand::Tell(number) => (self.report)(EngineEvent::Told(number, true)),
-            EngineCommand::Compact(number) => {
+            EngineCommand::Barrier(id) => (self.report)(EngineEvent::Completed(id, true)),
+            EngineCommand::Compact(id) => {
                 self.sync()?;
-                // It would move the whole state into memory.
+                // Compacting while stalled would move the whole state into memory.
                 let done = !self.stalled && self.call(E::compact)?;
-                (self.report)(EngineEvent::Told(number, done));
+                (self.report)(EngineEvent::Completed(id, done));
             }
-            EngineCommand::Defragment(number, free_bytes) => {
-                if self.stalled || self.engine.is_viewed() || self.rewrite(free_bytes)?.is_err() {
-                    return self.carry_out(EngineCommand::Compact(number));
+            EngineCommand::Defragment(id, free_bytes) => {
+                if self.stalled || self.engine.has_open_views() || self.rewrite(free_bytes)?.is_err() {
+                    return self.execute(EngineCommand::Compact(id));
                 }
-                self.synced();
-                (self.report)(EngineEvent::Told(number, true));
+                self.report_durable();
+                (self.report)(EngineEvent::Completed(id, true));
             }
             EngineCommand::Rewrite(free_bytes) => {
                 let rewritten = self.rewrite(free_bytes)?;
                 if rewritten.is_ok() {
                     self.stalled = false;
-                    self.synced();
+                    self.report_durable();
                 }
                 (self.report)(EngineEvent::Rewritten(rewritten));
             }
             EngineCommand::BeginInstall(group) => self.call(|engine| engine.begin_install(group))?,
-            EngineCommand::GiveUpInstall(group) => self.call(|engine| engine.give_up_install(group))?,
+            EngineCommand::AbortInstall(group) => self.call(|engine| engine.abort_install(group))?,
             EngineCommand::FinishInstall(group, mark) => {
                 self.call(|engine| engine.finish_install(group, &mark))?;
                 (self.report)(EngineEvent::Written(group, mark.clone()));
                 self.unsynced.insert(group, mark);
-                self.synced();
+                self.report_durable();
             }
         }
         Ok(None)
     }
 
-    /// The engine outlives every failure to write a new file, but for damage of the old one.
+    /// A failed rewrite is fatal only if the old file is corrupt.
     fn rewrite(&mut self, free_bytes: u64) -> Result<Result<(), EngineError>, EngineError> {
         match self.engine.rewrite(free_bytes) {
             Err(error) if error.is_damage() => Err(error),
@@ -353,10 +352,10 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         }
     }
 
-    /// Calls the engine, and goes on if it is only stalled.
+    /// Calls the engine. A stall is reported once and is not treated as an error.
     fn call<T: Default>(&mut self, call: impl FnOnce(&mut E) -> Result<T, EngineError>) -> Result<T, EngineError> {
         match call(&mut self.engine) {
-            Err(error) if self.engine.stalled().as_ref() == Some(&error) => {
+            Err(error) if self.engine.stall_error().as_ref() == Some(&error) => {
                 if !std::mem::replace(&mut self.stalled, true) {
                     (self.report)(EngineEvent::Stalled(error));
                 }
@@ -370,19 +369,19 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         if !self.unsynced.is_empty() || self.unsynced_transactions > 0 {
             self.call(|engine| engine.apply(&[], true))?;
         }
-        self.synced();
+        self.report_durable();
         Ok(())
     }
 
-    /// Reports that everything applied is durable, unless the engine is stalled.
-    fn synced(&mut self) {
+    /// Reports all applied marks as durable, unless the engine is stalled.
+    fn report_durable(&mut self) {
         self.unsynced_bytes = 0;
         self.unsynced_transactions = 0;
         if self.stalled {
             return;
         }
-        if let Some(took) = self.engine.slowest_sync() {
-            (self.report)(EngineEvent::Synced(took));
+        if let Some(elapsed) = self.engine.take_slowest_sync() {
+            (self.report)(EngineEvent::Synced(elapsed));
         }
         for (group, mark) in std::mem::take(&mut self.unsynced) {
             (self.report)(EngineEvent::Durable(group, mark));
@@ -393,29 +392,29 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
 fn command_bytes(command: &EngineCommand) -> usize {
     match command {
         EngineCommand::Write(write) | EngineCommand::Replace(write) => write_bytes(write),
-        EngineCommand::Install(_, bulk) | EngineCommand::Index(_, bulk) => bulk_bytes(bulk),
-        EngineCommand::InstallEncoded(_, entries) => COMMAND_BYTES + entries.size_bytes(),
-        EngineCommand::FinishInstall(_, mark) => COMMAND_BYTES + mark.len(),
+        EngineCommand::Install(_, batch) | EngineCommand::WriteIndex(_, batch) => batch_bytes(batch),
+        EngineCommand::InstallEncoded(_, entries) => COMMAND_OVERHEAD_BYTES + entries.size_bytes(),
+        EngineCommand::FinishInstall(_, mark) => COMMAND_OVERHEAD_BYTES + mark.len(),
         EngineCommand::Sync
         | EngineCommand::Pack
         | EngineCommand::BeginInstall(_)
-        | EngineCommand::GiveUpInstall(_)
-        | EngineCommand::Tell(_)
+        | EngineCommand::AbortInstall(_)
+        | EngineCommand::Barrier(_)
         | EngineCommand::Defragment(..)
         | EngineCommand::Rewrite(_)
-        | EngineCommand::Compact(_) => COMMAND_BYTES,
+        | EngineCommand::Compact(_) => COMMAND_OVERHEAD_BYTES,
     }
 }
 
-fn write_bytes(write: &Write) -> usize {
-    write.mark.len() + bulk_bytes(&write.bulk)
+fn write_bytes(write: &GroupWrite) -> usize {
+    write.mark.len() + batch_bytes(&write.batch)
 }
 
-pub(super) fn bulk_bytes(bulk: &Bulk) -> usize {
-    let entries = bulk.iter().map(|(key, value)| COMMAND_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len));
-    COMMAND_BYTES + entries.sum::<usize>()
+pub(super) fn batch_bytes(batch: &WriteBatch) -> usize {
+    let entries = batch.iter().map(|(key, value)| COMMAND_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len));
+    COMMAND_OVERHEAD_BYTES + entries.sum::<usize>()
 }
 
-fn gone() -> EngineError {
-    EngineError { operation: "run", full: false, message: "its thread ended".into() }
+fn thread_exited_error() -> EngineError {
+    EngineError { operation: "run", full: false, message: "its thread has exited".into() }
 }

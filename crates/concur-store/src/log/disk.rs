@@ -1,15 +1,15 @@
-//! What the log needs of a disk, and the aligned buffer that it writes from.
+//! The `Disk` abstraction under the log, and the aligned buffer that the log writes from.
 //!
-//! A disk is a flat directory of segments, each with a number and a fixed size. The log decides what the numbers mean; the disk only stores
-//! bytes. There are two: [`FileDisk`](super::FileDisk) stores segments in files, and [`MemDisk`](super::MemDisk) in memory, where tests can
-//! crash and damage it. Nothing here caches, checks or retries.
+//! A disk is a flat directory of numbered, fixed-size segments. The log gives the numbers their meaning; the disk only stores bytes. There
+//! are two implementations: [`FileDisk`](super::FileDisk) stores segments in files, and [`MemDisk`](super::MemDisk) in memory, where tests
+//! can inject crashes and corruption. This layer does no caching, verification or retries.
 
 use std::io;
 
 /// The unit of every read and write: devices and page caches write it whole, and `O_DIRECT` requires it.
-pub const BLOCK: usize = 4096;
+pub const BLOCK_BYTES: usize = 4096;
 
-/// A flat directory of fixed-size segments. Offsets and lengths are multiples of [`BLOCK`].
+/// A flat directory of fixed-size segments. Offsets and lengths are multiples of [`BLOCK_BYTES`].
 ///
 /// Errors are the operating system's. A full disk is [`io::ErrorKind::StorageFull`], and a read past the end of a segment
 /// [`io::ErrorKind::UnexpectedEof`].
@@ -20,14 +20,14 @@ pub trait Disk {
     /// Creates a segment of zeros. Its size, its content and its directory entry are durable when this returns.
     fn create(&mut self, id: u64, bytes: u64) -> io::Result<()>;
 
-    /// Begins to create a segment, and may return before it exists. By default it creates the segment at once.
+    /// Starts creating a segment, and may return before it exists. The default implementation creates it synchronously.
     fn prepare(&mut self, id: u64, bytes: u64) -> io::Result<()> {
         self.create(id, bytes)
     }
 
-    /// Whether a prepared segment exists; with `wait`, returns only once it does. An error means that the preparation failed and left
-    /// nothing behind.
-    fn ready(&mut self, _id: u64, _wait: bool) -> io::Result<bool> {
+    /// Whether a prepared segment exists; with `wait`, blocks until it does. An error means that the preparation failed and left nothing
+    /// behind.
+    fn poll_ready(&mut self, _id: u64, _wait: bool) -> io::Result<bool> {
         Ok(true)
     }
 
@@ -37,19 +37,19 @@ pub trait Disk {
     /// Removes a segment. Durable when this returns.
     fn remove(&mut self, id: u64) -> io::Result<()>;
 
-    /// Records the name of the newest segment, durably and apart from all segments, so that its loss is noticed. A disk that keeps no names
-    /// does nothing.
-    fn name(&mut self, _id: u64) -> io::Result<()> {
+    /// Records the number of the newest segment, durably and separately from all segments, so that its loss can be detected. The default
+    /// implementation does nothing.
+    fn record_newest(&mut self, _id: u64) -> io::Result<()> {
         Ok(())
     }
 
-    /// The segment that was named last; `None` if unknown.
-    fn named(&self) -> io::Result<Option<u64>> {
+    /// The last number passed to [`record_newest`](Disk::record_newest); `None` if unknown.
+    fn recorded_newest(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
 
-    /// Fills `into` from `offset`.
-    fn read(&mut self, id: u64, offset: u64, into: &mut [u8]) -> io::Result<()>;
+    /// Fills `buffer` from `offset`.
+    fn read(&mut self, id: u64, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
     /// Writes all of `bytes` at `offset`. Durable only after [`sync`](Disk::sync); until then a power loss keeps any subset of the sectors.
     fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -58,7 +58,7 @@ pub trait Disk {
     fn sync(&mut self, id: u64) -> io::Result<()>;
 }
 
-/// A buffer whose bytes begin at a multiple of [`BLOCK`], so that a disk can pass them to the device without copying.
+/// A buffer aligned to [`BLOCK_BYTES`], so that a disk can pass it to the device without copying.
 #[derive(Debug, Default)]
 pub struct AlignedBuffer {
     /// The allocation, one block larger than the capacity.
@@ -67,8 +67,8 @@ pub struct AlignedBuffer {
     start: usize,
     /// The length of the content.
     len: usize,
-    /// Everything from here on is zero, so padding need not be cleared again.
-    used: usize,
+    /// All bytes from this offset on are zero, so padding need not be cleared again.
+    dirty_len: usize,
 }
 
 impl AlignedBuffer {
@@ -79,7 +79,7 @@ impl AlignedBuffer {
 
     /// The bytes, mutable.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        self.used = self.used.max(self.len);
+        self.dirty_len = self.dirty_len.max(self.len);
         &mut self.storage[self.start..self.start + self.len]
     }
 
@@ -95,7 +95,7 @@ impl AlignedBuffer {
 
     /// How many bytes fit without another allocation.
     pub fn capacity(&self) -> usize {
-        self.storage.len().saturating_sub(BLOCK)
+        self.storage.len().saturating_sub(BLOCK_BYTES)
     }
 
     /// Appends bytes.
@@ -108,12 +108,12 @@ impl AlignedBuffer {
 
     /// Shortens the buffer to `len` bytes, or extends it with zeros.
     pub fn resize(&mut self, len: usize) {
-        let before = self.len;
+        let old_len = self.len;
         self.grow(len);
         self.len = len;
-        let used = self.used.min(len);
-        if used > before {
-            self.storage[self.start + before..self.start + used].fill(0);
+        let used = self.dirty_len.min(len);
+        if used > old_len {
+            self.storage[self.start + old_len..self.start + used].fill(0);
         }
     }
 
@@ -121,14 +121,14 @@ impl AlignedBuffer {
         if needed <= self.capacity() {
             return;
         }
-        let capacity = needed.max(self.capacity() * 2).next_multiple_of(BLOCK);
-        let storage = vec![0; capacity + BLOCK];
+        let capacity = needed.max(self.capacity() * 2).next_multiple_of(BLOCK_BYTES);
+        let storage = vec![0; capacity + BLOCK_BYTES];
         // In practice `align_offset` always succeeds for bytes. If it does not, an unaligned buffer only costs a copy.
-        let start = match storage.as_ptr().align_offset(BLOCK) {
-            offset if offset < BLOCK => offset,
+        let start = match storage.as_ptr().align_offset(BLOCK_BYTES) {
+            offset if offset < BLOCK_BYTES => offset,
             _ => 0,
         };
-        let old = std::mem::replace(self, AlignedBuffer { storage, start, len: self.len, used: 0 });
+        let old = std::mem::replace(self, AlignedBuffer { storage, start, len: self.len, dirty_len: 0 });
         self.as_mut_slice().copy_from_slice(old.as_slice());
     }
 }

@@ -1,27 +1,27 @@
-//! The errors of the log, each with what the owner should do.
+//! The errors of the write-ahead log.
 
 use std::io;
 
 use thiserror::Error;
 
-/// Durable content that has changed since it was written.
+/// The location of corruption in durable log data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The segment.
     pub segment: u64,
     /// The offset in the segment.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the corruption.
     pub what: &'static str,
 }
 
-/// Why the log cannot be opened or used. Each message says what to do.
+/// An error in opening or using the log. Each message gives the next step.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LogError {
-    /// Durable content is missing or changed, by the disk or by somebody.
+    /// Durable data is missing or corrupt.
     #[error(
-        "the log is damaged in segment {:016x} at offset {}: {}. What this node has promised is no longer known, so it must not vote. \
-         Move the data directory away, replace the disk if it reports errors, and let the node join again with an empty directory: \
+        "the log is damaged in segment {:016x} at offset {}: {}. This node's past votes may be lost, so it must not vote. \
+         Move the data directory away, replace the disk if it reports errors, and let the node rejoin with an empty directory: \
          it is rebuilt from its peers",
         .0.segment, .0.offset, .0.what
     )]
@@ -33,47 +33,47 @@ pub enum LogError {
          Start the node with its own data directory",
         found.node, found.cluster, expected.node, expected.cluster
     )]
-    Foreign {
+    WrongOwner {
         /// The node that owns the log.
         found: super::format::LogIdentity,
         /// The node that opened it.
         expected: super::format::LogIdentity,
     },
 
-    /// A newer program wrote the log.
-    #[error("segment {segment:016x} has log format {found}, and this program reads up to {supported}. Start a newer concur on this data")]
-    Newer {
+    /// A newer release wrote the log.
+    #[error("segment {segment:016x} has log format {found}, but this release reads formats up to {supported}. Start a newer concur on it")]
+    NewerFormat {
         /// The segment.
         segment: u64,
         /// Its format.
         found: u32,
-        /// The newest format that this program reads.
+        /// The newest format that this release reads.
         supported: u32,
     },
 
     /// The log must exist, and does not.
     #[error(
-        "the log is gone: its directory holds no segments, though this node has run before. What it has promised is no longer known. \
-         Bring the files back, or let the node join again with an empty data directory"
+        "the log is missing: its directory has no segments, but this node has run before, so its past votes are lost. \
+         Restore the files, or let the node rejoin with an empty data directory"
     )]
     Missing,
 
-    /// There is no room for another segment. Nothing is lost, and the call may be retried.
+    /// There is no disk space for another segment. Nothing is lost, and the call may be retried.
     #[error(
         "the disk is full: the log needs a segment of {needed_bytes} bytes. Free space on the data directory's filesystem; \
          the node serves reads until then"
     )]
     Full {
-        /// How many bytes are missing.
+        /// The disk space needed.
         needed_bytes: u64,
     },
 
-    /// An operation of the disk failed. The log is poisoned.
+    /// A disk operation failed. The log is poisoned.
     #[error(
         "the disk failed to {operation} segment {segment:016x} of the log ({kind}): {message}. \
          The node must stop; check the disk before starting it again"
     )]
-    Failed {
+    Io {
         /// The operation.
         operation: &'static str,
         /// The segment.
@@ -85,8 +85,8 @@ pub enum LogError {
     },
 
     /// The options are invalid.
-    #[error("a log cannot have {what}: {value}")]
-    Options {
+    #[error("invalid log option {what}: {value}")]
+    InvalidOptions {
         /// The option.
         what: &'static str,
         /// Its value.
@@ -99,7 +99,7 @@ impl LogError {
         LogError::Damage(Damage { segment, offset, what })
     }
 
-    pub(super) fn failed(operation: &'static str, segment: u64, error: &io::Error) -> LogError {
-        LogError::Failed { operation, segment, kind: error.kind(), message: error.to_string() }
+    pub(super) fn io(operation: &'static str, segment: u64, error: &io::Error) -> LogError {
+        LogError::Io { operation, segment, kind: error.kind(), message: error.to_string() }
     }
 }

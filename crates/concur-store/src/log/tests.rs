@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::format::{FRAME_HEADER, FrameHeader, Seed, SegmentHeader, header_crc};
+use super::format::{ChecksumSeed, FRAME_HEADER_BYTES, FrameHeader, SegmentHeader, segment_header_crc};
 use super::*;
 
-/// Splitmix64: good enough for tests, and the same on every machine.
-struct Dice(u64);
+/// A SplitMix64 generator, which is deterministic across machines.
+struct SplitMix64(u64);
 
-impl Dice {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -29,20 +29,20 @@ impl Dice {
     }
 }
 
-const SEGMENT: u64 = 4 * BLOCK as u64;
+const SEGMENT_BYTES: u64 = 4 * BLOCK_BYTES as u64;
 const G: GroupId = GroupId(7);
 
 fn options() -> LogOptions {
     LogOptions {
         identity: LogIdentity { cluster: 1, node: 2 },
-        segment_bytes: SEGMENT,
+        segment_bytes: SEGMENT_BYTES,
         salt: 99,
         checkpoint_step_bytes: 2000,
         ..LogOptions::default()
     }
 }
 
-fn open(disk: MemDisk) -> (Log<MemDisk>, Recovered) {
+fn open(disk: MemDisk) -> (Log<MemDisk>, RecoveredLog) {
     Log::open(disk, options()).expect("opens")
 }
 
@@ -56,69 +56,77 @@ fn put_synced(log: &mut Log<MemDisk>, record: &[u8]) {
     log.sync().expect("syncs");
 }
 
-fn records(recovered: &Recovered) -> Vec<Vec<u8>> {
+fn records(recovered: &RecoveredLog) -> Vec<Vec<u8>> {
     recovered.groups.get(&G).map(|records| records.iter().map(|record| record.to_vec()).collect()).unwrap_or_default()
 }
 
-fn damage(disk: MemDisk) -> Damage {
+fn expect_damage(disk: MemDisk) -> Damage {
     match Log::open(disk, options()) {
         Err(LogError::Damage(damage)) => damage,
-        other => panic!("not damage: {:?}", other.map(|(_, recovered)| recovered)),
+        other => panic!("expected damage, got {:?}", other.map(|(_, recovered)| recovered)),
     }
 }
 
-/// What a caller did. A recovered log must show a prefix of these steps.
+/// An operation on the log. A recovered log must reflect a prefix of these steps.
 #[derive(Clone, Debug)]
 enum Step {
     Append(GroupId, Vec<u8>),
     Checkpoint(GroupId, Vec<Vec<u8>>),
-    Forget(GroupId),
+    RemoveGroup(GroupId),
 }
 
 type Groups = BTreeMap<GroupId, Vec<Bytes>>;
 
-fn state<'a>(before: &Groups, steps: impl IntoIterator<Item = &'a Step>) -> Groups {
-    let mut groups = before.clone();
+fn apply_steps<'a>(initial: &Groups, steps: impl IntoIterator<Item = &'a Step>) -> Groups {
+    let mut groups = initial.clone();
     for step in steps {
         match step {
             Step::Append(group, record) => groups.entry(*group).or_default().push(record.clone().into()),
             Step::Checkpoint(group, records) => drop(groups.insert(*group, records.iter().cloned().map(Bytes::from).collect())),
-            Step::Forget(group) => drop(groups.remove(group)),
+            Step::RemoveGroup(group) => drop(groups.remove(group)),
         }
     }
     groups
 }
 
-/// A log, everything that was asked of it since it was opened, and how much of that it reported as durable.
-struct World {
+/// A log, the steps performed since it was opened, and how many of them it reported as durable.
+struct CrashHarness {
     log: Option<Log<MemDisk>>,
-    /// What the log held when it was opened.
-    before: Groups,
+    /// The log's contents when it was opened.
+    initial: Groups,
     steps: Vec<Step>,
-    durable: usize,
-    /// How many of the first steps hold only checkpoints that are durable as a whole.
-    whole: usize,
-    dice: Dice,
-    torn: u64,
+    durable_steps: usize,
+    /// The number of leading steps in which every checkpoint is completely durable.
+    checkpointed_steps: usize,
+    rng: SplitMix64,
+    torn_tails: u64,
 }
 
-impl World {
-    fn new(seed: u64) -> World {
+impl CrashHarness {
+    fn new(seed: u64) -> CrashHarness {
         let log = open(MemDisk::default()).0;
-        World { log: Some(log), before: Groups::new(), steps: Vec::new(), durable: 0, whole: 0, dice: Dice(seed), torn: 0 }
+        CrashHarness {
+            log: Some(log),
+            initial: Groups::new(),
+            steps: Vec::new(),
+            durable_steps: 0,
+            checkpointed_steps: 0,
+            rng: SplitMix64(seed),
+            torn_tails: 0,
+        }
     }
 
     fn log(&mut self) -> &mut Log<MemDisk> {
-        self.log.as_mut().expect("there is a log")
+        self.log.as_mut().expect("the log is open")
     }
 
-    /// One random call; an error only where a crash was planned.
-    fn act(&mut self) -> Result<(), LogError> {
-        let group = GroupId(self.dice.below(3));
-        match self.dice.below(20) {
+    /// Makes one random call. It fails only if a crash was planned.
+    fn random_step(&mut self) -> Result<(), LogError> {
+        let group = GroupId(self.rng.below(3));
+        match self.rng.below(20) {
             0..8 => {
-                let size = [40, 400, 9000][self.dice.below(3) as usize];
-                let record = self.dice.record(size);
+                let size = [40, 400, 9000][self.rng.below(3) as usize];
+                let record = self.rng.record(size);
                 self.log().append(group, &record);
                 self.steps.push(Step::Append(group, record));
             }
@@ -127,77 +135,82 @@ impl World {
                 self.log().write()?;
                 let steps = self.steps.len();
                 self.log().sync()?;
-                self.durable = steps;
+                self.durable_steps = steps;
                 if !self.log().is_checkpointing() {
-                    self.whole = steps;
+                    self.checkpointed_steps = steps;
                 }
             }
             17 => drop(self.log().attest()?),
             18 => {
-                let records: Vec<Vec<u8>> = (0..self.dice.below(4)).map(|_| self.dice.record(3000)).collect();
+                let records: Vec<Vec<u8>> = (0..self.rng.below(4)).map(|_| self.rng.record(3000)).collect();
                 self.log().checkpoint(group, &records);
                 self.steps.push(Step::Checkpoint(group, records));
             }
             _ => {
-                self.log().forget(group);
-                self.steps.push(Step::Forget(group));
+                self.log().remove_group(group);
+                self.steps.push(Step::RemoveGroup(group));
             }
         }
         Ok(())
     }
 
-    /// Whether the recovered content is what some prefix of the steps leaves, at least as long as the durable one. The last checkpoint in
-    /// it counts only once it is complete; until then everything that it will replace is there.
-    fn explains(&self, recovered: &Groups) -> bool {
-        (self.durable..=self.steps.len()).any(|kept| {
+    /// Whether the recovered content matches a prefix of the steps that includes all durable ones. The last checkpoint in the prefix counts
+    /// only once it is complete; until then the records that it replaces must be present.
+    fn is_valid_recovery(&self, recovered: &Groups) -> bool {
+        (self.durable_steps..=self.steps.len()).any(|kept| {
             let steps = &self.steps[..kept];
-            let last = steps.iter().rposition(|step| matches!(step, Step::Checkpoint(..))).filter(|last| *last >= self.whole);
-            let without = |last: usize| state(&self.before, steps[..last].iter().chain(&steps[last + 1..]));
-            state(&self.before, steps) == *recovered || last.is_some_and(|last| without(last) == *recovered)
+            let last = steps.iter().rposition(|step| matches!(step, Step::Checkpoint(..))).filter(|last| *last >= self.checkpointed_steps);
+            let without = |last: usize| apply_steps(&self.initial, steps[..last].iter().chain(&steps[last + 1..]));
+            apply_steps(&self.initial, steps) == *recovered || last.is_some_and(|last| without(last) == *recovered)
         })
     }
 
-    /// Goes on from the recovered content, all of which is durable.
-    fn begin_with(&mut self, recovered: Groups) {
-        assert!(self.explains(&recovered), "recovered nothing that holds the durable {} of {}", self.durable, self.steps.len());
-        (self.before, self.durable, self.whole) = (recovered, 0, 0);
+    /// Continues from the recovered content, all of which is durable.
+    fn resume_from(&mut self, recovered: Groups) {
+        assert!(
+            self.is_valid_recovery(&recovered),
+            "the recovered content matches no prefix with the {} durable steps of {}",
+            self.durable_steps,
+            self.steps.len()
+        );
+        (self.initial, self.durable_steps, self.checkpointed_steps) = (recovered, 0, 0);
         self.steps.clear();
     }
 
-    /// Ends the process, with or without a power loss, and checks what a new one finds.
+    /// Kills the process, with or without a power loss, and checks the recovered content.
     fn restart(&mut self, power_loss: bool) {
-        let mut disk = self.log.take().expect("there is a log").into_disk();
-        let keep = self.dice.below(3);
+        let mut disk = self.log.take().expect("the log is open").into_disk();
+        let keep = self.rng.below(3);
         disk.restart();
         if power_loss {
             disk.crash(|n| match keep {
                 0 => 0,
                 1 => n - 1,
-                _ => self.dice.below(n),
+                _ => self.rng.below(n),
             });
         }
         // Sometimes the process dies again while it opens the log.
-        if self.dice.below(3) == 0 {
-            disk.die_after(self.dice.below(8));
-            let mut unborn = disk.clone();
-            match Log::open(LentDisk(&mut unborn), options()) {
-                Ok((_, recovered)) => self.begin_with(recovered.groups),
-                Err(error) => assert!(matches!(error, LogError::Failed { .. }), "{error}"),
+        if self.rng.below(3) == 0 {
+            disk.kill_after(self.rng.below(8));
+            let mut reopening_disk = disk.clone();
+            match Log::open(BorrowedDisk(&mut reopening_disk), options()) {
+                Ok((_, recovered)) => self.resume_from(recovered.groups),
+                Err(error) => assert!(matches!(error, LogError::Io { .. }), "{error}"),
             }
-            disk = unborn;
-            disk.crash(|n| self.dice.below(n));
+            disk = reopening_disk;
+            disk.crash(|n| self.rng.below(n));
         }
         let (log, recovered) = open(disk);
         self.log = Some(log);
-        self.torn += u64::from(recovered.torn.is_some());
-        self.begin_with(recovered.groups);
+        self.torn_tails += u64::from(recovered.torn_tail.is_some());
+        self.resume_from(recovered.groups);
     }
 }
 
 /// A disk that outlives the log on it.
-struct LentDisk<'a>(&'a mut MemDisk);
+struct BorrowedDisk<'a>(&'a mut MemDisk);
 
-impl Disk for LentDisk<'_> {
+impl Disk for BorrowedDisk<'_> {
     fn list(&self) -> io::Result<Vec<u64>> {
         self.0.list()
     }
@@ -210,11 +223,11 @@ impl Disk for LentDisk<'_> {
     fn remove(&mut self, id: u64) -> io::Result<()> {
         self.0.remove(id)
     }
-    fn name(&mut self, id: u64) -> io::Result<()> {
-        self.0.name(id)
+    fn record_newest(&mut self, id: u64) -> io::Result<()> {
+        self.0.record_newest(id)
     }
-    fn named(&self) -> io::Result<Option<u64>> {
-        self.0.named()
+    fn recorded_newest(&self) -> io::Result<Option<u64>> {
+        self.0.recorded_newest()
     }
     fn read(&mut self, id: u64, offset: u64, into: &mut [u8]) -> io::Result<()> {
         self.0.read(id, offset, into)
@@ -228,76 +241,76 @@ impl Disk for LentDisk<'_> {
 }
 
 #[test]
-fn crashes_keep_synced_records_and_revive_no_others() {
+fn crashes_keep_synced_records_and_resurrect_none() {
     let mut torn = 0;
     for seed in 0..400 {
-        let mut world = World::new(seed);
+        let mut harness = CrashHarness::new(seed);
         for _ in 0..12 {
-            let planned = world.dice.below(2) == 0;
-            if planned {
-                let operations = world.dice.below(25);
-                world.log().disk_mut().die_after(operations);
+            let crash_planned = harness.rng.below(2) == 0;
+            if crash_planned {
+                let operations = harness.rng.below(25);
+                harness.log().disk_mut().kill_after(operations);
             }
-            for _ in 0..world.dice.below(40) {
-                if let Err(error) = world.act() {
-                    assert!(planned, "seed {seed}: {error}");
+            for _ in 0..harness.rng.below(40) {
+                if let Err(error) = harness.random_step() {
+                    assert!(crash_planned, "seed {seed}: {error}");
                     break;
                 }
             }
-            let power_loss = world.dice.below(4) > 0;
-            world.restart(power_loss);
+            let power_loss = harness.rng.below(4) > 0;
+            harness.restart(power_loss);
         }
-        torn += world.torn;
+        torn += harness.torn_tails;
     }
-    assert!(torn > 150, "the seeds drew only {torn} torn tails");
+    assert!(torn > 150, "the seeds produced only {torn} torn tails");
 }
 
 #[test]
 fn failed_sync_poisons_the_log_until_a_restart() {
     for seed in 0..200 {
-        let mut world = World::new(seed);
+        let mut harness = CrashHarness::new(seed);
         for _ in 0..30 {
-            world.act().expect("nothing fails yet");
+            harness.random_step().expect("nothing fails yet");
         }
-        world.log().append(G, b"unlucky");
-        world.steps.push(Step::Append(G, b"unlucky".to_vec()));
-        world.log().write().expect("writes");
-        world.log().disk_mut().fail_next_sync();
-        let error = world.log().sync().expect_err("the disk fails");
-        assert_eq!(world.log().sync(), Err(error.clone()));
-        assert_eq!(world.log().write(), Err(error.clone()));
-        assert_eq!(world.log().attest(), Err(error));
-        // The process restarts and reads its cache, which a failed sync left unsynced for good. Then the power fails.
-        world.restart(false);
-        world.restart(true);
+        harness.log().append(G, b"unlucky");
+        harness.steps.push(Step::Append(G, b"unlucky".to_vec()));
+        harness.log().write().expect("writes");
+        harness.log().disk_mut().fail_next_sync();
+        let error = harness.log().sync().expect_err("the disk fails");
+        assert_eq!(harness.log().sync(), Err(error.clone()));
+        assert_eq!(harness.log().write(), Err(error.clone()));
+        assert_eq!(harness.log().attest(), Err(error));
+        // The process restarts and reads cached data that the failed sync left permanently unsynced. Then the power fails.
+        harness.restart(false);
+        harness.restart(true);
     }
 }
 
 #[test]
-fn damage_below_an_attested_position_is_never_cut_off() {
+fn damage_below_an_attested_position_is_never_truncated() {
     let mut damaged = 0;
     for seed in 0..150 {
-        let mut world = World::new(seed);
+        let mut harness = CrashHarness::new(seed);
         for _ in 0..4 {
-            for _ in 0..world.dice.below(30) {
-                world.act().expect("nothing fails");
+            for _ in 0..harness.rng.below(30) {
+                harness.random_step().expect("nothing fails");
             }
-            world.restart(true);
+            harness.restart(true);
         }
-        world.log().append(G, b"last");
-        world.log().write().expect("writes");
-        world.log().sync().expect("syncs");
-        assert!(world.log().attest().expect("attests"));
-        world.log().sync().expect("syncs");
-        let (first, end) = (world.log().live[0] * SEGMENT, world.log().content_end);
-        let disk = world.log.take().expect("there is a log").into_disk();
-        let (_, whole) = open(disk.clone());
+        harness.log().append(G, b"last");
+        harness.log().write().expect("writes");
+        harness.log().sync().expect("syncs");
+        assert!(harness.log().attest().expect("attests"));
+        harness.log().sync().expect("syncs");
+        let (first, end) = (harness.log().live_segments[0] * SEGMENT_BYTES, harness.log().content_end);
+        let disk = harness.log.take().expect("the log is open").into_disk();
+        let (_, intact) = open(disk.clone());
         for _ in 0..40 {
-            let position = first + world.dice.below(end - first);
-            let mut hurt = disk.clone();
-            assert!(hurt.flip(position / SEGMENT, position % SEGMENT, 1 << world.dice.below(8)));
-            match Log::open(hurt, options()) {
-                Ok((_, recovered)) => assert_eq!(recovered.groups, whole.groups, "seed {seed}: cut off silently at {position}"),
+            let position = first + harness.rng.below(end - first);
+            let mut corrupted = disk.clone();
+            assert!(corrupted.flip_bits(position / SEGMENT_BYTES, position % SEGMENT_BYTES, 1 << harness.rng.below(8)));
+            match Log::open(corrupted, options()) {
+                Ok((_, recovered)) => assert_eq!(recovered.groups, intact.groups, "seed {seed}: silently truncated at {position}"),
                 Err(LogError::Damage(_)) => damaged += 1,
                 Err(other) => panic!("seed {seed} at {position}: {other}"),
             }
@@ -307,12 +320,12 @@ fn damage_below_an_attested_position_is_never_cut_off() {
 }
 
 #[test]
-fn cut_frames_do_not_return_when_the_gap_is_filled() {
-    let options = LogOptions { segment_bytes: 8 * SEGMENT, ..options() };
+fn truncated_frames_do_not_reappear_when_the_gap_is_filled() {
+    let options = LogOptions { segment_bytes: 8 * SEGMENT_BYTES, ..options() };
     let (mut log, _) = Log::open(MemDisk::default(), options).expect("opens");
     put_synced(&mut log, b"kept");
     put(&mut log, &[1; 5000]);
-    let behind = log.written();
+    let after_gap = log.written();
     put(&mut log, b"behind the hole");
     let mut disk = log.into_disk();
     let mut sector = 0;
@@ -322,10 +335,10 @@ fn cut_frames_do_not_return_when_the_gap_is_filled() {
     });
     let (mut log, recovered) = open(disk);
     assert_eq!(records(&recovered), [b"kept".to_vec()]);
-    assert_eq!(recovered.torn.map(|torn| torn.frames_beyond), Some(1));
+    assert_eq!(recovered.torn_tail.map(|torn| torn.later_frames), Some(1));
     // The frame of the new run and this one fill the gap exactly.
     put_synced(&mut log, b"after");
-    assert_eq!(log.written(), behind);
+    assert_eq!(log.written(), after_gap);
     let (_, recovered) = open(log.into_disk());
     assert_eq!(records(&recovered), [b"kept".to_vec(), b"after".to_vec()]);
 }
@@ -336,16 +349,16 @@ fn flipped_byte_in_an_attested_frame_is_damage() {
     let written: Vec<Vec<u8>> = (0..6).map(|i| vec![i; 100 + 1500 * i as usize]).collect();
     written.iter().for_each(|record| put_synced(&mut log, record));
     assert!(log.attest().expect("attests"));
-    assert!(!log.attest().expect("attests"), "an empty frame needs no other");
+    assert!(!log.attest().expect("attests"), "an empty frame needs no attestation");
     log.sync().expect("syncs");
     let end = log.content_end;
     let disk = log.into_disk();
     let mut damaged = 0;
     for position in (0..end).step_by(61).chain((0..end / 512).flat_map(|sector| sector * 512..sector * 512 + 48)) {
-        let mut hurt = disk.clone();
-        assert!(hurt.flip(position / SEGMENT, position % SEGMENT, 0x10));
-        match Log::open(hurt, options()) {
-            Ok((_, recovered)) => assert_eq!(records(&recovered), written, "cut off silently at {position}"),
+        let mut corrupted = disk.clone();
+        assert!(corrupted.flip_bits(position / SEGMENT_BYTES, position % SEGMENT_BYTES, 0x10));
+        match Log::open(corrupted, options()) {
+            Ok((_, recovered)) => assert_eq!(records(&recovered), written, "silently truncated at {position}"),
             Err(LogError::Damage(_)) => damaged += 1,
             Err(other) => panic!("at {position}: {other}"),
         }
@@ -354,71 +367,71 @@ fn flipped_byte_in_an_attested_frame_is_damage() {
 }
 
 #[test]
-fn flipped_byte_in_the_last_frame_cuts_only_that_frame() {
+fn flipped_byte_in_the_last_frame_truncates_only_that_frame() {
     let (mut log, _) = open(MemDisk::default());
     put_synced(&mut log, b"first");
     put_synced(&mut log, b"second");
     let mut disk = log.into_disk();
-    assert!(disk.flip(0, 3 * BLOCK as u64 + 60, 1));
+    assert!(disk.flip_bits(0, 3 * BLOCK_BYTES as u64 + 60, 1));
     let (log, recovered) = open(disk);
     assert_eq!(records(&recovered), [b"first".to_vec()]);
-    // Opening attests what it reports.
+    // Opening attests the recovered frames.
     let mut disk = log.into_disk();
-    assert!(disk.flip(0, 2 * BLOCK as u64 + 60, 1));
-    assert_eq!(damage(disk).offset, 2 * BLOCK as u64);
-    assert_eq!(recovered.torn, Some(TornTail { segment: 0, offset: 3 * BLOCK as u64, frames_beyond: 0 }));
+    assert!(disk.flip_bits(0, 2 * BLOCK_BYTES as u64 + 60, 1));
+    assert_eq!(expect_damage(disk).offset, 2 * BLOCK_BYTES as u64);
+    assert_eq!(recovered.torn_tail, Some(TornTail { segment: 0, offset: 3 * BLOCK_BYTES as u64, later_frames: 0 }));
 }
 
 #[test]
-fn damage_is_located_and_found_again() {
+fn damage_is_reported_at_the_same_location_on_every_open() {
     let (mut log, _) = open(MemDisk::default());
     for i in 0..5 {
         put_synced(&mut log, &[i; 10]);
     }
     let mut disk = log.into_disk();
-    assert!(disk.flip(0, 3 * BLOCK as u64 + FRAME_HEADER as u64 + 2, 1));
-    let found = damage(disk.clone());
-    assert_eq!((found.segment, found.offset), (0, 3 * BLOCK as u64));
-    assert_eq!(damage(disk), found);
+    assert!(disk.flip_bits(0, 3 * BLOCK_BYTES as u64 + FRAME_HEADER_BYTES as u64 + 2, 1));
+    let found = expect_damage(disk.clone());
+    assert_eq!((found.segment, found.offset), (0, 3 * BLOCK_BYTES as u64));
+    assert_eq!(expect_damage(disk), found);
 }
 
 #[test]
 fn lost_and_misdirected_writes_are_damage() {
     for fault in [
         WriteFault::Lost,
-        WriteFault::Misdirected { segment: 0, offset: 3 * BLOCK as u64 },
+        WriteFault::Misdirected { segment: 0, offset: 3 * BLOCK_BYTES as u64 },
         WriteFault::Misdirected { segment: 0, offset: 0 },
         WriteFault::Misdirected { segment: 5, offset: 0 },
     ] {
         let (mut log, _) = open(MemDisk::default());
         put_synced(&mut log, b"before");
         put_synced(&mut log, b"and");
-        log.disk_mut().spoil_next_write(fault);
+        log.disk_mut().inject_write_fault(fault);
         put_synced(&mut log, b"spoilt");
         put_synced(&mut log, b"after");
         let mut disk = log.into_disk();
         disk.crash(|_| 0);
-        damage(disk);
+        expect_damage(disk);
     }
 }
 
 #[test]
-fn mem_disk_can_take_back_its_lies() {
-    for fault in [WriteFault::Lost, WriteFault::Misdirected { segment: 0, offset: 2 * BLOCK as u64 }] {
+fn mem_disk_can_undo_silent_faults() {
+    for fault in [WriteFault::Lost, WriteFault::Misdirected { segment: 0, offset: 2 * BLOCK_BYTES as u64 }] {
         let (mut log, _) = open(MemDisk::default());
         put_synced(&mut log, b"before");
-        log.disk_mut().spoil_next_write(fault);
+        log.disk_mut().inject_write_fault(fault);
         put_synced(&mut log, b"spoilt");
         let mut disk = log.into_disk();
-        assert!(disk.has_lied());
+        assert!(disk.has_silent_fault());
         disk.crash(|_| 0);
-        let mut stands = disk.clone();
-        stands.stand_by_its_lies();
-        disk.tell_the_truth();
+        let mut faulty = disk.clone();
+        faulty.commit_silent_faults();
+        disk.undo_silent_faults();
         assert_eq!(records(&open(disk).1), [b"before".to_vec(), b"spoilt".to_vec()]);
-        // No frame attests what the disk lied about last, so this cannot be told from a write that never happened.
-        stands.tell_the_truth();
-        assert!(records(&open(stands).1).len() < 2);
+        // No frame attests the faulty last write, so it is indistinguishable from a write that never happened.
+        faulty.undo_silent_faults();
+        assert!(records(&open(faulty).1).len() < 2);
     }
 }
 
@@ -426,13 +439,13 @@ fn mem_disk_can_take_back_its_lies() {
 fn short_write_poisons_the_log_and_leaves_a_torn_tail() {
     let (mut log, _) = open(MemDisk::default());
     put_synced(&mut log, b"before");
-    log.disk_mut().spoil_next_write(WriteFault::Short { bytes: 1024 });
+    log.disk_mut().inject_write_fault(WriteFault::Short { bytes: 1024 });
     log.append(G, &[5; 3000]);
     let error = log.write().expect_err("the disk fails");
     assert_eq!(log.write(), Err(error));
     let (_, recovered) = open(log.into_disk());
     assert_eq!(records(&recovered), [b"before".to_vec()]);
-    assert!(recovered.torn.is_some());
+    assert!(recovered.torn_tail.is_some());
 }
 
 #[test]
@@ -443,63 +456,70 @@ fn missing_segment_is_damage() {
     }
     let disk = log.into_disk();
     for segment in [0, 1, 2] {
-        let mut hurt = disk.clone();
-        assert!(hurt.lose_segment(segment));
-        let found = damage(hurt);
+        let mut corrupted = disk.clone();
+        assert!(corrupted.lose_segment(segment));
+        let found = expect_damage(corrupted);
         assert_eq!((found.segment, found.what), (segment, "the segment is missing"));
     }
 }
 
 #[test]
-fn open_refuses_foreign_and_newer_logs() {
+fn open_rejects_foreign_and_newer_logs() {
     let disk = open(MemDisk::default()).0.into_disk();
     let foreign = LogOptions { identity: LogIdentity { cluster: 1, node: 3 }, ..options() };
-    assert!(matches!(Log::open(disk.clone(), foreign), Err(LogError::Foreign { found: LogIdentity { cluster: 1, node: 2 }, .. })));
+    assert!(matches!(Log::open(disk.clone(), foreign), Err(LogError::WrongOwner { found: LogIdentity { cluster: 1, node: 2 }, .. })));
 
     let mut newer = disk;
-    let mut block = vec![0; BLOCK];
+    let mut block = vec![0; BLOCK_BYTES];
     newer.read(0, 0, &mut block).expect("reads");
     block[8] = 2;
-    let crc = header_crc(&block);
+    let crc = segment_header_crc(&block);
     block[12..16].copy_from_slice(&crc.to_le_bytes());
     newer.write(0, 0, &block).expect("writes");
-    assert!(matches!(Log::open(newer, options()), Err(LogError::Newer { segment: 0, found: 2, supported: 1 })));
+    assert!(matches!(Log::open(newer, options()), Err(LogError::NewerFormat { segment: 0, found: 2, supported: 1 })));
 }
 
-/// A segment with one empty frame, whose checksums are right whatever the numbers are.
-fn forged(segment: u64, run: u64, synced_through: u64) -> MemDisk {
-    let (LogOptions { identity, salt, .. }, start) = (options(), segment.wrapping_mul(SEGMENT));
-    let (mut disk, mut blocks) = (MemDisk::default(), vec![0; 2 * BLOCK]);
-    SegmentHeader { segment, segment_bytes: SEGMENT, identity, salt, synced_through: 0 }.encode(&mut blocks[..BLOCK]);
-    FrameHeader::seal(&mut blocks[BLOCK..][..FRAME_HEADER], Seed::new(salt, segment), start + BLOCK as u64, run, synced_through, start);
-    disk.create(segment, SEGMENT).and_then(|()| disk.write(segment, 0, &blocks)).expect("writes");
+/// A segment with one empty frame, with valid checksums for arbitrary field values.
+fn forged_disk(segment: u64, run: u64, synced_through: u64) -> MemDisk {
+    let (LogOptions { identity, salt, .. }, start) = (options(), segment.wrapping_mul(SEGMENT_BYTES));
+    let (mut disk, mut blocks) = (MemDisk::default(), vec![0; 2 * BLOCK_BYTES]);
+    SegmentHeader { segment, segment_bytes: SEGMENT_BYTES, identity, salt, synced_through: 0 }.encode(&mut blocks[..BLOCK_BYTES]);
+    FrameHeader::encode(
+        &mut blocks[BLOCK_BYTES..][..FRAME_HEADER_BYTES],
+        ChecksumSeed::new(salt, segment),
+        start + BLOCK_BYTES as u64,
+        run,
+        synced_through,
+        start,
+    );
+    disk.create(segment, SEGMENT_BYTES).and_then(|()| disk.write(segment, 0, &blocks)).expect("writes");
     disk
 }
 
 #[test]
-fn impossible_numbers_under_a_valid_checksum_are_damage() {
-    assert_eq!(open(forged(3, 5, 3 * SEGMENT)).0.run(), 6);
-    for segment in [0x0031_0000_0000_0002, u64::MAX / SEGMENT] {
-        assert_eq!(damage(forged(segment, 1, 0)).segment, segment);
+fn invalid_numbers_with_a_valid_checksum_are_damage() {
+    assert_eq!(open(forged_disk(3, 5, 3 * SEGMENT_BYTES)).0.run(), 6);
+    for segment in [0x0031_0000_0000_0002, u64::MAX / SEGMENT_BYTES] {
+        assert_eq!(expect_damage(forged_disk(segment, 1, 0)).segment, segment);
     }
-    for (run, synced_through) in [(u64::MAX, 0), (1, BLOCK as u64 - 1)] {
-        assert_eq!(damage(forged(0, run, synced_through)).offset, BLOCK as u64);
+    for (run, synced_through) in [(u64::MAX, 0), (1, BLOCK_BYTES as u64 - 1)] {
+        assert_eq!(expect_damage(forged_disk(0, run, synced_through)).offset, BLOCK_BYTES as u64);
     }
 }
 
 #[test]
 fn open_does_not_create_a_log_that_must_exist() {
-    let must = LogOptions { must_exist: true, ..options() };
-    assert_eq!(Log::open(MemDisk::default(), must).err(), Some(LogError::Missing));
+    let must_exist = LogOptions { must_exist: true, ..options() };
+    assert_eq!(Log::open(MemDisk::default(), must_exist).err(), Some(LogError::Missing));
     let disk = open(MemDisk::default()).0.into_disk();
-    assert!(!Log::open(disk, must).expect("it exists").1.fresh);
+    assert!(!Log::open(disk, must_exist).expect("it exists").1.is_new);
 }
 
 #[test]
-fn open_refuses_invalid_options() {
+fn open_rejects_invalid_options() {
     for segment_bytes in [0, 4096, 10_000, 1 << 40] {
-        let refused = Log::open(MemDisk::default(), LogOptions { segment_bytes, ..options() });
-        assert!(matches!(refused, Err(LogError::Options { value, .. }) if value == segment_bytes));
+        let rejected = Log::open(MemDisk::default(), LogOptions { segment_bytes, ..options() });
+        assert!(matches!(rejected, Err(LogError::InvalidOptions { value, .. }) if value == segment_bytes));
     }
 }
 
@@ -507,19 +527,19 @@ fn open_refuses_invalid_options() {
 fn existing_log_keeps_its_segment_size_and_salt() {
     let (mut log, _) = open(MemDisk::default());
     put_synced(&mut log, b"x");
-    let other = LogOptions { segment_bytes: 2 * SEGMENT, salt: 1, ..options() };
+    let other = LogOptions { segment_bytes: 2 * SEGMENT_BYTES, salt: 1, ..options() };
     let (log, recovered) = Log::open(log.into_disk(), other).expect("opens");
-    assert_eq!(log.segment_bytes(), SEGMENT);
+    assert_eq!(log.segment_bytes(), SEGMENT_BYTES);
     assert_eq!(records(&recovered), [b"x".to_vec()]);
 }
 
 #[test]
-fn frame_longer_than_its_segment_is_refused() {
-    let seed = Seed::new(99, 0);
-    let mut frame = vec![0; BLOCK];
-    FrameHeader::seal(&mut frame, seed, BLOCK as u64, 1, 0, 0);
-    assert!(FrameHeader::decode(&frame, seed, BLOCK as u64, BLOCK as u64).is_some());
-    assert!(FrameHeader::decode(&frame, seed, BLOCK as u64, BLOCK as u64 - 1).is_none());
+fn frame_longer_than_its_segment_is_rejected() {
+    let seed = ChecksumSeed::new(99, 0);
+    let mut frame = vec![0; BLOCK_BYTES];
+    FrameHeader::encode(&mut frame, seed, BLOCK_BYTES as u64, 1, 0, 0);
+    assert!(FrameHeader::decode(&frame, seed, BLOCK_BYTES as u64, BLOCK_BYTES as u64).is_some());
+    assert!(FrameHeader::decode(&frame, seed, BLOCK_BYTES as u64, BLOCK_BYTES as u64 - 1).is_none());
 }
 
 #[test]
@@ -535,8 +555,8 @@ fn checkpoints_free_segments_for_reuse() {
         }
         in_use_max = in_use_max.max(log.bytes_in_use());
     }
-    assert!(in_use_max <= 5 * SEGMENT, "{in_use_max} bytes");
-    assert!(log.disk().used_bytes() <= 7 * SEGMENT);
+    assert!(in_use_max <= 5 * SEGMENT_BYTES, "{in_use_max} bytes");
+    assert!(log.disk().used_bytes() <= 7 * SEGMENT_BYTES);
     let (_, recovered) = open(log.into_disk());
     assert_eq!(records(&recovered), [196, 197, 198, 199].map(|i: u32| i.to_le_bytes().to_vec()));
 }
@@ -549,14 +569,14 @@ fn large_checkpoint_is_written_in_steps() {
     log.checkpoint(G, &kept);
     let mut appended = Vec::new();
     while log.is_checkpointing() {
-        let (began, record) = (log.written(), vec![appended.len() as u8; 300]);
+        let (started, record) = (log.written(), vec![appended.len() as u8; 300]);
         put_synced(&mut log, &record);
         appended.push(record);
-        assert!(log.written().0 - began.0 <= 3 * BLOCK as u64, "a step is small");
+        assert!(log.written().0 - started.0 <= 3 * BLOCK_BYTES as u64, "a step is small");
         let interrupted = log.is_checkpointing();
         let so_far = if interrupted { [b"old".to_vec()].into_iter().chain(appended.iter().cloned()).collect() } else { Vec::new() };
         let (_, recovered) = open(log.disk().clone());
-        assert!(!interrupted || records(&recovered) == so_far, "what is to be replaced is there until the end");
+        assert!(!interrupted || records(&recovered) == so_far, "the replaced records remain until the checkpoint is complete");
     }
     assert!(appended.len() > 10, "{} steps", appended.len());
     let (_, recovered) = open(log.into_disk());
@@ -566,39 +586,39 @@ fn large_checkpoint_is_written_in_steps() {
 #[test]
 fn log_of_constant_size_creates_no_segments() {
     let (mut log, _) = open(MemDisk::default());
-    let mut made = 0;
+    let mut created = 0;
     for i in 0..400u32 {
         put_synced(&mut log, &vec![i as u8; 2000]);
         if i % 3 == 0 {
             log.checkpoint(G, [i.to_le_bytes()]);
         }
         if i == 100 {
-            made = log.disk().created();
+            created = log.disk().created();
         }
     }
-    assert!(log.written().0 > 100 * SEGMENT);
-    assert_eq!(log.disk().created(), made);
-    assert!(log.disk().used_bytes() <= 8 * SEGMENT);
+    assert!(log.written().0 > 100 * SEGMENT_BYTES);
+    assert_eq!(log.disk().created(), created);
+    assert!(log.disk().used_bytes() <= 8 * SEGMENT_BYTES);
 }
 
 #[test]
-fn oldest_need_names_the_group_that_holds_back_truncation() {
+fn oldest_retained_identifies_the_group_blocking_truncation() {
     let (mut log, _) = open(MemDisk::default());
     log.append(GroupId(1), b"old");
     for i in 0..20 {
         put_synced(&mut log, &[i]);
         log.checkpoint(G, [[i]]);
     }
-    assert_eq!(log.oldest_need().map(|(group, _)| group), Some(GroupId(1)));
-    let before = log.bytes_in_use();
-    log.forget(GroupId(1));
+    assert_eq!(log.oldest_retained().map(|(group, _)| group), Some(GroupId(1)));
+    let initial = log.bytes_in_use();
+    log.remove_group(GroupId(1));
     for _ in 0..2 {
         log.checkpoint(G, [b"end"]);
         log.write().expect("writes");
         log.sync().expect("syncs");
     }
     put_synced(&mut log, b"last");
-    assert!(log.bytes_in_use() < before);
+    assert!(log.bytes_in_use() < initial);
     let (_, recovered) = open(log.into_disk());
     assert_eq!(recovered.groups.len(), 1);
     assert_eq!(records(&recovered), [b"end".to_vec(), b"last".to_vec()]);
@@ -607,7 +627,7 @@ fn oldest_need_names_the_group_that_holds_back_truncation() {
 #[test]
 fn records_larger_than_a_segment_span_several() {
     let (mut log, _) = open(MemDisk::default());
-    let large: Vec<u8> = (0..5 * SEGMENT).map(|i| (i / 3) as u8).collect();
+    let large: Vec<u8> = (0..5 * SEGMENT_BYTES).map(|i| (i / 3) as u8).collect();
     put(&mut log, b"small");
     log.append(G, &large);
     log.append(G, b"");
@@ -620,7 +640,7 @@ fn records_larger_than_a_segment_span_several() {
 #[test]
 fn full_disk_leaves_a_reserve_and_the_log_recovers() {
     let mut disk = MemDisk::default();
-    disk.set_capacity_bytes(4 * SEGMENT);
+    disk.set_capacity_bytes(4 * SEGMENT_BYTES);
     let (mut log, _) = open(disk);
     let mut written = Vec::new();
     while !log.is_full() {
@@ -631,7 +651,7 @@ fn full_disk_leaves_a_reserve_and_the_log_recovers() {
     written.push(b"the reserve takes this".to_vec());
     log.write().expect("there is a reserve");
     log.sync().expect("syncs");
-    let refused = loop {
+    let rejected = loop {
         written.push(vec![9; 3000]);
         log.append(G, &written[written.len() - 1]);
         match log.write() {
@@ -639,11 +659,11 @@ fn full_disk_leaves_a_reserve_and_the_log_recovers() {
             Err(error) => break error,
         }
     };
-    assert_eq!(refused, LogError::Full { needed_bytes: SEGMENT });
-    assert!(!log.refill().expect("sound"));
-    log.disk_mut().set_capacity_bytes(8 * SEGMENT);
-    assert!(log.refill().expect("sound"));
-    log.write().expect("what was pending is written");
+    assert_eq!(rejected, LogError::Full { needed_bytes: SEGMENT_BYTES });
+    assert!(!log.refill_spares().expect("sound"));
+    log.disk_mut().set_capacity_bytes(8 * SEGMENT_BYTES);
+    assert!(log.refill_spares().expect("sound"));
+    log.write().expect("the buffered records are written");
     log.sync().expect("syncs");
     let (_, recovered) = open(log.into_disk());
     assert_eq!(records(&recovered), written);
@@ -655,27 +675,27 @@ fn missing_newest_segment_is_damage() {
     for n in 0..12 {
         put_synced(&mut log, &[n; 3000]);
     }
-    let whole = log.into_disk();
-    let live: Vec<u64> = whole.segments().map(|(id, _)| id).filter(|id| id & SPARE == 0).collect();
+    let intact = log.into_disk();
+    let live: Vec<u64> = intact.segments().map(|(id, _)| id).filter(|id| id & SPARE_BIT == 0).collect();
     assert!(live.len() > 2);
     for lost in 1..live.len() {
-        let mut hurt = whole.clone();
-        live[lost..].iter().for_each(|&id| assert!(hurt.lose_segment(id)));
-        assert_eq!(damage(hurt.clone()).segment, live[live.len() - 1], "the last {}", live.len() - lost);
-        // The first release named no segments. Its logs are accepted as they are, and named from then on.
-        hurt.forget_name();
-        let mut named = open(hurt).0.into_disk();
-        assert_eq!(named.named().expect("reads"), Some(live[lost - 1] + 1), "the run begins a segment");
-        assert!(named.lose_segment(live[lost - 1] + 1));
-        assert_eq!(damage(named).segment, live[lost - 1] + 1);
+        let mut corrupted = intact.clone();
+        live[lost..].iter().for_each(|&id| assert!(corrupted.lose_segment(id)));
+        assert_eq!(expect_damage(corrupted.clone()).segment, live[live.len() - 1], "the last {}", live.len() - lost);
+        // The first release did not record the newest segment. Its logs are accepted as they are, and get the record on open.
+        corrupted.clear_newest();
+        let mut recorded = open(corrupted).0.into_disk();
+        assert_eq!(recorded.recorded_newest().expect("reads"), Some(live[lost - 1] + 1), "the new run starts a segment");
+        assert!(recorded.lose_segment(live[lost - 1] + 1));
+        assert_eq!(expect_damage(recorded).segment, live[lost - 1] + 1);
     }
 }
 
 #[test]
-fn crash_between_a_segment_and_its_name_loses_nothing() {
-    for dies in 0..60 {
+fn crash_before_recording_a_new_segment_loses_nothing() {
+    for kill_at in 0..60 {
         let mut log = open(MemDisk::default()).0;
-        log.disk_mut().die_after(dies);
+        log.disk_mut().kill_after(kill_at);
         let mut durable = 0;
         for n in 0..8 {
             log.append(G, &[n; 3000]);
@@ -685,21 +705,21 @@ fn crash_between_a_segment_and_its_name_loses_nothing() {
             durable = usize::from(n) + 1;
         }
         let mut disk = log.into_disk();
-        disk.crash(|versions| u64::from(dies % 2 == 0) * (versions - 1));
+        disk.crash(|versions| u64::from(kill_at % 2 == 0) * (versions - 1));
         let (log, recovered) = open(disk);
-        assert!(records(&recovered).len() >= durable, "{dies}");
-        // And once more, since the first opening may have freed the named segment.
-        assert_eq!(records(&open(log.into_disk()).1), records(&recovered), "{dies}");
+        assert!(records(&recovered).len() >= durable, "{kill_at}");
+        // Open once more, since the first open may have freed the recorded segment.
+        assert_eq!(records(&open(log.into_disk()).1), records(&recovered), "{kill_at}");
     }
 }
 
 #[test]
 fn file_disk_keeps_the_log_over_restarts() {
-    let directory = crate::testing::Scratch::new("log-files");
+    let directory = crate::temp_dir::TempDir::new("log-files");
     let options = LogOptions { segment_bytes: 64 << 10, ..options() };
     let mut expected: Vec<Vec<u8>> = Vec::new();
     for round in 0..4u32 {
-        let disk = FileDisk::open(directory.path()).expect("a directory");
+        let disk = FileDisk::open(directory.path()).expect("opens the directory");
         let (mut log, recovered) = Log::open(disk, options).expect("opens");
         assert_eq!(records(&recovered), expected);
         for i in 0..60u32 {
@@ -722,10 +742,10 @@ fn file_disk_keeps_the_log_over_restarts() {
 
 #[test]
 fn file_disk_removes_only_unfinished_files() {
-    let directory = crate::testing::Scratch::new("log-sweep");
+    let directory = crate::temp_dir::TempDir::new("log-sweep");
     std::fs::write(directory.path().join("8000000000000001.tmp"), b"half").expect("writes");
     std::fs::write(directory.path().join("notes.txt"), b"mine").expect("writes");
-    let disk = FileDisk::open(directory.path()).expect("a directory");
+    let disk = FileDisk::open(directory.path()).expect("opens the directory");
     assert_eq!(disk.list().expect("lists"), Vec::<u64>::new());
     assert!(!directory.path().join("8000000000000001.tmp").exists());
     assert!(directory.path().join("notes.txt").exists());

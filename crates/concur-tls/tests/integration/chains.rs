@@ -1,7 +1,7 @@
-//! Listeners and dialers accept and refuse the same certificate chains as Go's `crypto/x509`.
+//! Listeners and dialers accept and reject the same certificate chains as Go's `crypto/x509`.
 
-use crate::common::{Authority, Scratch, dial, dialer, listen, options};
-use concur_tls::{Rules, ServerTls, TlsOptions};
+use crate::common::{ScratchDir, TestCa, dial, dialer, listen, options};
+use concur_tls::{ServerTls, TlsOptions, TlsPolicy};
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
 use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign};
 use rcgen::{
@@ -22,42 +22,42 @@ const NOT_CA: Change = |p| p.is_ca = IsCa::ExplicitNoCa;
 const PATH_LENGTH_0: Change = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
 const PATH_LENGTH_1: Change = |p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
 const NO_CERT_SIGN: Change = |p| p.key_usages = vec![DigitalSignature];
-const UNKNOWN_CRITICAL: Change = |p| extend(p, &[1, 2, 3, 4], true, &[5, 0]);
-const POLICY_A: Change = |p| extend(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
-const POLICY_B: Change = |p| extend(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 2]);
-const ANY_POLICY: Change = |p| extend(p, &[2, 5, 29, 32], false, &[0x30, 8, 0x30, 6, 6, 4, 0x55, 0x1d, 0x20, 0]);
+const UNKNOWN_CRITICAL: Change = |p| add_extension(p, &[1, 2, 3, 4], true, &[5, 0]);
+const POLICY_A: Change = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
+const POLICY_B: Change = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 2]);
+const ANY_POLICY: Change = |p| add_extension(p, &[2, 5, 29, 32], false, &[0x30, 8, 0x30, 6, 6, 4, 0x55, 0x1d, 0x20, 0]);
 const REQUIRES_POLICY_A: Change = |p| {
     POLICY_A(p);
-    extend(p, &[2, 5, 29, 36], false, &[0x30, 3, 0x80, 1, 0]);
+    add_extension(p, &[2, 5, 29, 36], false, &[0x30, 3, 0x80, 1, 0]);
 };
 const MAPS_POLICY_A_TO_B: Change = |p| {
     REQUIRES_POLICY_A(p);
-    extend(p, &[2, 5, 29, 33], false, &[0x30, 10, 0x30, 8, 6, 2, 0x2a, 1, 6, 2, 0x2a, 2]);
+    add_extension(p, &[2, 5, 29, 33], false, &[0x30, 10, 0x30, 8, 6, 2, 0x2a, 1, 6, 2, 0x2a, 2]);
 };
 
 /// Whether a chain is accepted from a client, and from a server.
 const ACCEPTED: (bool, bool) = (true, true);
-const REFUSED: (bool, bool) = (false, false);
+const REJECTED: (bool, bool) = (false, false);
 
 #[tokio::test]
 async fn roots_and_intermediates_follow_the_same_rules() {
     let cases: [(&str, Change, _); 19] = [
         ("valid", VALID, ACCEPTED),
-        ("expired", EXPIRED, REFUSED),
-        ("future", FUTURE, REFUSED),
-        ("no-basic-constraints", NO_BASIC_CONSTRAINTS, REFUSED),
-        ("not-ca", NOT_CA, REFUSED),
-        ("no-cert-sign", NO_CERT_SIGN, REFUSED),
+        ("expired", EXPIRED, REJECTED),
+        ("future", FUTURE, REJECTED),
+        ("no-basic-constraints", NO_BASIC_CONSTRAINTS, REJECTED),
+        ("not-ca", NOT_CA, REJECTED),
+        ("no-cert-sign", NO_CERT_SIGN, REJECTED),
         ("cert-sign", |p| p.key_usages = vec![KeyCertSign], ACCEPTED),
         ("client-auth", |p| p.extended_key_usages = vec![ClientAuth], (true, false)),
         ("server-auth", |p| p.extended_key_usages = vec![ServerAuth], (false, true)),
         ("any-usage", |p| p.extended_key_usages = vec![Any], ACCEPTED),
-        ("unknown-critical", UNKNOWN_CRITICAL, REFUSED),
-        ("unknown-non-critical", |p| extend(p, &[1, 2, 3, 4], false, &[5, 0]), ACCEPTED),
+        ("unknown-critical", UNKNOWN_CRITICAL, REJECTED),
+        ("unknown-non-critical", |p| add_extension(p, &[1, 2, 3, 4], false, &[5, 0]), ACCEPTED),
         ("permitted-name", |p| constrain(p, &["localhost"], &[]), ACCEPTED),
-        ("other-permitted-name", |p| constrain(p, &["example.test"], &[]), REFUSED),
-        ("excluded-name", |p| constrain(p, &[], &["localhost"]), REFUSED),
-        ("critical-oid-constraint", |p| extend(p, &[2, 5, 29, 30], true, &[0x30, 8, 0xa0, 6, 0x30, 4, 0x88, 2, 0x2a, 1]), REFUSED),
+        ("other-permitted-name", |p| constrain(p, &["example.test"], &[]), REJECTED),
+        ("excluded-name", |p| constrain(p, &[], &["localhost"]), REJECTED),
+        ("critical-oid-constraint", |p| add_extension(p, &[2, 5, 29, 30], true, &[0x30, 8, 0xa0, 6, 0x30, 4, 0x88, 2, 0x2a, 1]), REJECTED),
         ("long-serial", |p| p.serial_number = Some(SerialNumber::from_slice(&[1; 24])), ACCEPTED),
         (
             "long-serial-not-ca",
@@ -65,9 +65,9 @@ async fn roots_and_intermediates_follow_the_same_rules() {
                 p.serial_number = Some(SerialNumber::from_slice(&[1; 24]));
                 NOT_CA(p);
             },
-            REFUSED,
+            REJECTED,
         ),
-        ("duplicate-extension", |p| [POLICY_A, POLICY_B].iter().for_each(|change| change(p)), REFUSED),
+        ("duplicate-extension", |p| [POLICY_A, POLICY_B].iter().for_each(|change| change(p)), REJECTED),
     ];
     for (name, change, expected) in cases {
         assert_chain(&format!("root-{name}"), &[change], &[], VALID, expected).await;
@@ -78,24 +78,24 @@ async fn roots_and_intermediates_follow_the_same_rules() {
 #[tokio::test]
 async fn roots_may_have_old_dates_and_critical_policies() {
     assert_chain("root-from-1960", &[|p| p.not_before = date_time_ymd(1960, 1, 1)], &[], VALID, ACCEPTED).await;
-    let critical_policy: Change = |p| extend(p, &[2, 5, 29, 32], true, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
+    let critical_policy: Change = |p| add_extension(p, &[2, 5, 29, 32], true, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 1]);
     assert_chain("root-critical-policy", &[critical_policy], &[], VALID, ACCEPTED).await;
 }
 
 #[tokio::test]
 async fn path_length_limits_the_intermediates() {
     assert_chain("length-0-of-0", &[PATH_LENGTH_0], &[], VALID, ACCEPTED).await;
-    assert_chain("length-1-of-0", &[PATH_LENGTH_0], &[&[VALID]], VALID, REFUSED).await;
+    assert_chain("length-1-of-0", &[PATH_LENGTH_0], &[&[VALID]], VALID, REJECTED).await;
     assert_chain("length-1-of-1", &[PATH_LENGTH_1], &[&[PATH_LENGTH_0]], VALID, ACCEPTED).await;
-    assert_chain("length-2-of-1", &[PATH_LENGTH_1], &[&[VALID], &[VALID]], VALID, REFUSED).await;
-    assert_chain("length-of-intermediate", &[VALID], &[&[PATH_LENGTH_0], &[VALID]], VALID, REFUSED).await;
+    assert_chain("length-2-of-1", &[PATH_LENGTH_1], &[&[VALID], &[VALID]], VALID, REJECTED).await;
+    assert_chain("length-of-intermediate", &[VALID], &[&[PATH_LENGTH_0], &[VALID]], VALID, REJECTED).await;
 }
 
 #[tokio::test]
 async fn one_valid_chain_is_enough() {
     assert_chain("renewed-root-last", &[EXPIRED, VALID], &[], VALID, ACCEPTED).await;
     assert_chain("renewed-root-first", &[VALID, EXPIRED], &[], VALID, ACCEPTED).await;
-    assert_chain("no-valid-root", &[EXPIRED, FUTURE, NOT_CA], &[], VALID, REFUSED).await;
+    assert_chain("no-valid-root", &[EXPIRED, FUTURE, NOT_CA], &[], VALID, REJECTED).await;
     assert_chain("root-with-longer-path", &[PATH_LENGTH_0, PATH_LENGTH_1], &[&[VALID]], VALID, ACCEPTED).await;
     assert_chain("renewed-intermediate", &[VALID], &[&[EXPIRED, NO_CERT_SIGN, VALID]], VALID, ACCEPTED).await;
 }
@@ -103,17 +103,17 @@ async fn one_valid_chain_is_enough() {
 #[tokio::test]
 async fn leaves_are_checked() {
     let cases: [(&str, Change, _); 5] = [
-        ("expired", EXPIRED, REFUSED),
-        ("future", FUTURE, REFUSED),
+        ("expired", EXPIRED, REJECTED),
+        ("future", FUTURE, REJECTED),
         ("client-auth", |p| p.extended_key_usages = vec![ClientAuth], (true, false)),
         ("ca", PATH_LENGTH_0, ACCEPTED),
         (
             "critical-unsupported-name",
             |p| {
                 p.subject_alt_names.clear();
-                extend(p, &[2, 5, 29, 17], true, &[0x30, 4, 0x88, 2, 0x2a, 1]);
+                add_extension(p, &[2, 5, 29, 17], true, &[0x30, 4, 0x88, 2, 0x2a, 1]);
             },
-            REFUSED,
+            REJECTED,
         ),
     ];
     for (name, change, expected) in cases {
@@ -126,10 +126,10 @@ async fn a_required_policy_must_hold_along_the_chain() {
     assert_chain("policy-not-required", &[VALID], &[&[POLICY_A]], POLICY_B, ACCEPTED).await;
     assert_chain("policy-present", &[VALID], &[&[REQUIRES_POLICY_A]], POLICY_A, ACCEPTED).await;
     assert_chain("policy-any", &[VALID], &[&[REQUIRES_POLICY_A]], ANY_POLICY, ACCEPTED).await;
-    assert_chain("policy-absent", &[VALID], &[&[REQUIRES_POLICY_A]], VALID, REFUSED).await;
-    assert_chain("policy-other", &[VALID], &[&[REQUIRES_POLICY_A]], POLICY_B, REFUSED).await;
+    assert_chain("policy-absent", &[VALID], &[&[REQUIRES_POLICY_A]], VALID, REJECTED).await;
+    assert_chain("policy-other", &[VALID], &[&[REQUIRES_POLICY_A]], POLICY_B, REJECTED).await;
     assert_chain("policy-mapped", &[VALID], &[&[MAPS_POLICY_A_TO_B]], POLICY_B, ACCEPTED).await;
-    assert_chain("policy-mapped-away", &[VALID], &[&[MAPS_POLICY_A_TO_B]], POLICY_A, REFUSED).await;
+    assert_chain("policy-mapped-away", &[VALID], &[&[MAPS_POLICY_A_TO_B]], POLICY_A, REJECTED).await;
     assert_chain("policy-required-by-root", &[REQUIRES_POLICY_A], &[], VALID, ACCEPTED).await;
 }
 
@@ -138,13 +138,13 @@ async fn a_pinned_certificate_does_not_vouch_for_its_reissued_copy() {
     let key = KeyPair::generate().unwrap();
     let [pinned, copy] = [PATH_LENGTH_0, PATH_LENGTH_1].map(|change| leaf_parameters(change).self_signed(&key).unwrap().pem());
     assert_files("pinned", &pinned, &pinned, &key, ACCEPTED).await;
-    assert_files("pinned-copy", &pinned, &copy, &key, REFUSED).await;
-    assert_files("pinned-malformed-extra", &pinned, &(pinned.clone() + &pem(&[0x30, 0, 0])), &key, REFUSED).await;
+    assert_files("pinned-copy", &pinned, &copy, &key, REJECTED).await;
+    assert_files("pinned-malformed-extra", &pinned, &(pinned.clone() + &pem(&[0x30, 0, 0])), &key, REJECTED).await;
 }
 
 #[tokio::test]
 async fn a_version_1_root_may_sign_until_it_expires() {
-    for (name, change, expected) in [("version-1-root", VALID, ACCEPTED), ("version-1-root-expired", EXPIRED, REFUSED)] {
+    for (name, change, expected) in [("version-1-root", VALID, ACCEPTED), ("version-1-root-expired", EXPIRED, REJECTED)] {
         let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let root = ca_parameters("root", change);
         // A root's own signature is never verified, so its version and extensions can be cut out.
@@ -174,17 +174,17 @@ async fn assert_chain(name: &str, roots: &[Change], intermediates: &[&[Change]],
 
 /// Presents a chain to a listener and to a dialer, both of which trust `trusted`.
 async fn assert_files(name: &str, trusted: &str, chain: &str, key: &KeyPair, expected: (bool, bool)) {
-    let scratch = Scratch::new(&format!("chain-{name}"));
+    let scratch = ScratchDir::new(&format!("chain-{name}"));
     let write = |file: &str, text: &str| {
         std::fs::write(scratch.0.join(file), text).unwrap();
         scratch.0.join(file)
     };
     let (tested, trusted_ca_file) = ((write("chain.pem", chain), write("key.pem", &key.serialize_pem())), write("trusted.pem", trusted));
-    let ca = Authority::new(&scratch.0, "other");
+    let ca = TestCa::new(&scratch.0, "other");
     let verifier = TlsOptions { trusted_ca_file, ..options(&ca.sign("verifier", "verifier", "localhost", 1), None) };
     let presenter = options(&tested, Some(&ca));
     let connect = async |server: &TlsOptions, client: &TlsOptions| {
-        let (address, _names) = listen(ServerTls::new(server.clone(), Rules::default()).unwrap()).await;
+        let (address, _names) = listen(ServerTls::new(server.clone(), TlsPolicy::default()).unwrap()).await;
         dial(&dialer(client.clone()), address).await.map(drop)
     };
     let (as_client, as_server) = (connect(&verifier, &presenter).await, connect(&presenter, &verifier).await);
@@ -206,7 +206,7 @@ fn leaf_parameters(change: Change) -> CertificateParams {
     parameters
 }
 
-fn extend(parameters: &mut CertificateParams, id: &[u64], critical: bool, der: &[u8]) {
+fn add_extension(parameters: &mut CertificateParams, id: &[u64], critical: bool, der: &[u8]) {
     let mut extension = CustomExtension::from_oid_content(id, der.to_vec());
     extension.set_criticality(critical);
     parameters.custom_extensions.push(extension);

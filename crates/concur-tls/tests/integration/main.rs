@@ -1,6 +1,6 @@
 //! Integration tests of TLS listeners and clients.
 
-mod as_etcd;
 mod chains;
 mod common;
+mod etcd_compatibility;
 mod tls;

@@ -1,24 +1,24 @@
-//! Listeners and those who dial, over real sockets, with certificates that the tests make.
+//! Tests of listeners and dialers on real sockets, with generated certificates.
 
-use crate::common::{Authority, Scratch, dial, dialer, echo, listen, options};
-use concur_tls::{ClientName, Dialer, Rules, ServerTls, Stream, TlsError, TlsOptions, self_signed};
+use crate::common::{ScratchDir, TestCa, dial, dialer, echo, listen, options};
+use concur_tls::{ClientName, Dialer, ServerTls, Stream, TlsError, TlsOptions, TlsPolicy, self_signed};
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use std::path::Path;
 use time::{Duration, OffsetDateTime};
 use tokio::io::AsyncWriteExt;
 
-/// The serial number of what a server showed.
-fn shown(stream: &Stream) -> Vec<u8> {
-    let Stream::Tls(stream) = stream else { panic!("it is in the clear") };
+/// Returns the certificate that the server presented, in DER.
+fn server_certificate(stream: &Stream) -> Vec<u8> {
+    let Stream::Tls(stream) = stream else { panic!("the stream is not TLS") };
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
 }
 
 #[tokio::test]
-async fn both_sides_prove_who_they_are() {
-    let scratch = Scratch::new("both");
-    let (ca, other) = (Authority::new(&scratch.0, "ca"), Authority::new(&scratch.0, "other"));
+async fn mutual_tls_authenticates_both_sides() {
+    let scratch = ScratchDir::new("both");
+    let (ca, other) = (TestCa::new(&scratch.0, "ca"), TestCa::new(&scratch.0, "other"));
     let server = ca.sign("server", "server", "localhost", 1);
-    let tls = ServerTls::new(TlsOptions { client_cert_auth: true, ..options(&server, Some(&ca)) }, Rules::default()).unwrap();
+    let tls = ServerTls::new(TlsOptions { client_cert_auth: true, ..options(&server, Some(&ca)) }, TlsPolicy::default()).unwrap();
     let (address, mut names) = listen(tls).await;
     let alice = ca.sign("alice", "alice", "client", 2);
     dial(&dialer(options(&alice, Some(&ca))), address).await.unwrap();
@@ -27,19 +27,19 @@ async fn both_sides_prove_who_they_are() {
     dial(&dialer(none), address).await.expect_err("no certificate");
     let mallory = other.sign("mallory", "alice", "client", 3);
     let forged = TlsOptions { trusted_ca_file: ca.file(), ..options(&mallory, None) };
-    dial(&dialer(forged), address).await.expect_err("another authority's certificate");
-    let error = dial(&dialer(options(&alice, Some(&other))), address).await.expect_err("a server that another authority signed");
+    dial(&dialer(forged), address).await.expect_err("a certificate from another CA");
+    let error = dial(&dialer(options(&alice, Some(&other))), address).await.expect_err("a server signed by another CA");
     assert!(error.contains("UnknownIssuer"), "{error}");
-    let elsewhere = ca.sign("elsewhere", "server", "elsewhere", 4);
-    let (address, _names) = listen(ServerTls::new(options(&elsewhere, None), Rules::default()).unwrap()).await;
-    let error = dial(&dialer(options(&alice, Some(&ca))), address).await.expect_err("a server of another name");
+    let other_host = ca.sign("elsewhere", "server", "elsewhere", 4);
+    let (address, _names) = listen(ServerTls::new(options(&other_host, None), TlsPolicy::default()).unwrap()).await;
+    let error = dial(&dialer(options(&alice, Some(&ca))), address).await.expect_err("a server with the wrong host name");
     assert!(error.contains("not valid for name"), "{error}");
 }
 
 #[tokio::test]
-async fn names_and_revoked_certificates_are_looked_at() {
-    let scratch = Scratch::new("names");
-    let ca = Authority::new(&scratch.0, "ca");
+async fn allowed_names_and_revocation_are_enforced() {
+    let scratch = ScratchDir::new("names");
+    let ca = TestCa::new(&scratch.0, "ca");
     let server = ca.sign("server", "server", "localhost", 1);
     let crl = scratch.0.join("crl.pem");
     let now = OffsetDateTime::now_utc();
@@ -49,7 +49,7 @@ async fn names_and_revoked_certificates_are_looked_at() {
         reason_code: None,
         invalidity_date: None,
     };
-    let list = |serials: &[u64]| {
+    let write_crl = |serials: &[u64]| {
         let parameters = CertificateRevocationListParams {
             this_update: now - Duration::hours(1),
             next_update: now + Duration::hours(1),
@@ -60,7 +60,7 @@ async fn names_and_revoked_certificates_are_looked_at() {
         };
         std::fs::write(&crl, parameters.signed_by(&ca.issuer).unwrap().pem().unwrap()).unwrap();
     };
-    list(&[7]);
+    write_crl(&[7]);
     let allowed = |names: &[&str], hosts: &[&str]| TlsOptions {
         crl_file: crl.clone(),
         allowed_names: names.iter().map(|name| (*name).to_owned()).collect(),
@@ -69,54 +69,54 @@ async fn names_and_revoked_certificates_are_looked_at() {
     };
     let (alice, bob) = (ca.sign("alice", "alice", "a.test", 2), ca.sign("bob", "bob", "b.test", 7));
     let (alice, bob) = (dialer(options(&alice, Some(&ca))), dialer(options(&bob, Some(&ca))));
-    let (address, _names) = listen(ServerTls::new(allowed(&[], &[]), Rules::default()).unwrap()).await;
+    let (address, _names) = listen(ServerTls::new(allowed(&[], &[]), TlsPolicy::default()).unwrap()).await;
     dial(&alice, address).await.unwrap();
     dial(&bob, address).await.expect_err("a revoked certificate");
-    list(&[2, 7]);
-    dial(&alice, address).await.expect_err("one that was revoked meanwhile");
-    list(&[]);
-    for (names, hosts, alices, bobs) in
+    write_crl(&[2, 7]);
+    dial(&alice, address).await.expect_err("a newly revoked certificate");
+    write_crl(&[]);
+    for (names, hosts, accepts_alice, accepts_bob) in
         [(&["alice"][..], &[][..], true, false), (&[], &["b.test"], false, true), (&["x"], &[], false, false)]
     {
-        let (address, _names) = listen(ServerTls::new(allowed(names, hosts), Rules::default()).unwrap()).await;
-        assert_eq!(dial(&alice, address).await.is_ok(), alices, "{names:?} {hosts:?}");
-        assert_eq!(dial(&bob, address).await.is_ok(), bobs, "{names:?} {hosts:?}");
+        let (address, _names) = listen(ServerTls::new(allowed(names, hosts), TlsPolicy::default()).unwrap()).await;
+        assert_eq!(dial(&alice, address).await.is_ok(), accepts_alice, "{names:?} {hosts:?}");
+        assert_eq!(dial(&bob, address).await.is_ok(), accepts_bob, "{names:?} {hosts:?}");
     }
 }
 
 #[tokio::test]
-async fn files_that_are_replaced_count_from_the_next_connection_on() {
-    let scratch = Scratch::new("rotate");
-    let ca = Authority::new(&scratch.0, "ca");
+async fn replaced_files_apply_to_new_connections() {
+    let scratch = ScratchDir::new("rotate");
+    let ca = TestCa::new(&scratch.0, "ca");
     let server = ca.sign("server", "first", "localhost", 1);
-    let (address, _names) = listen(ServerTls::new(options(&server, None), Rules::default()).unwrap()).await;
+    let (address, _names) = listen(ServerTls::new(options(&server, None), TlsPolicy::default()).unwrap()).await;
     let dialer = dialer(TlsOptions { trusted_ca_file: ca.file(), ..TlsOptions::default() });
     let mut before = dial(&dialer, address).await.unwrap();
     ca.sign("server", "second", "localhost", 2);
     let after = dial(&dialer, address).await.unwrap();
-    assert_ne!(shown(&before), shown(&after));
-    echo(&mut before).await.expect("a connection that there is goes on");
-    // Half of a pair, and no certificate at all: the last good ones stay.
+    assert_ne!(server_certificate(&before), server_certificate(&after));
+    echo(&mut before).await.expect("an open connection is unaffected");
+    // With a mismatched pair or a missing certificate, the last valid files stay in use.
     ca.sign("another", "another", "localhost", 3);
     std::fs::copy(scratch.0.join("another.crt"), &server.0).unwrap();
-    assert_eq!(shown(&dial(&dialer, address).await.unwrap()), shown(&after));
+    assert_eq!(server_certificate(&dial(&dialer, address).await.unwrap()), server_certificate(&after));
     std::fs::remove_file(&server.0).unwrap();
-    assert_eq!(shown(&dial(&dialer, address).await.unwrap()), shown(&after));
+    assert_eq!(server_certificate(&dial(&dialer, address).await.unwrap()), server_certificate(&after));
     std::fs::copy(scratch.0.join("another.crt"), &server.0).unwrap();
     std::fs::copy(scratch.0.join("another.key"), &server.1).unwrap();
-    assert_ne!(shown(&dial(&dialer, address).await.unwrap()), shown(&after));
-    // Whom the caller trusts is read again too.
-    let next = Authority::new(&scratch.0, "ca");
+    assert_ne!(server_certificate(&dial(&dialer, address).await.unwrap()), server_certificate(&after));
+    // The dialer's CA file is reloaded too.
+    let next = TestCa::new(&scratch.0, "ca");
     next.sign("server", "third", "localhost", 4);
     dial(&dialer, address).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_says_nothing_keeps_nobody_waiting() {
-    let scratch = Scratch::new("silent");
-    let ca = Authority::new(&scratch.0, "ca");
+async fn stalled_handshakes_do_not_block_other_clients() {
+    let scratch = ScratchDir::new("silent");
+    let ca = TestCa::new(&scratch.0, "ca");
     let server = ca.sign("server", "server", "localhost", 1);
-    let (address, _names) = listen(ServerTls::new(options(&server, None), Rules::default()).unwrap()).await;
+    let (address, _names) = listen(ServerTls::new(options(&server, None), TlsPolicy::default()).unwrap()).await;
     let mut silent = Vec::new();
     for _ in 0..32 {
         silent.push(tokio::net::TcpStream::connect(address).await.unwrap());
@@ -127,56 +127,56 @@ async fn who_says_nothing_keeps_nobody_waiting() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_made_encrypts_and_proves_nothing() {
-    let scratch = Scratch::new("made");
+async fn self_signed_certificate_is_reused_and_usable() {
+    let scratch = ScratchDir::new("made");
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
     let pair = self_signed(&scratch.0.join("tls"), &hosts, 1).unwrap();
-    let made = std::fs::read(&pair.0).unwrap();
+    let original = std::fs::read(&pair.0).unwrap();
     assert_eq!(self_signed(&scratch.0.join("tls"), &hosts, 1).unwrap(), pair);
-    assert_eq!(std::fs::read(&pair.0).unwrap(), made, "the one that there is stays");
+    assert_eq!(std::fs::read(&pair.0).unwrap(), original, "the existing certificate is reused");
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&pair.1).unwrap().permissions());
-    assert_eq!(mode & 0o077, 0, "nobody else reads the key");
-    let (address, _names) = listen(ServerTls::new(options(&pair, None), Rules::default()).unwrap()).await;
+    assert_eq!(mode & 0o077, 0, "only the owner can read the key");
+    let (address, _names) = listen(ServerTls::new(options(&pair, None), TlsPolicy::default()).unwrap()).await;
     let automatic = TlsOptions { auto: true, ..TlsOptions::default() };
     dial(&dialer(automatic), address).await.unwrap();
-    dial(&Dialer::new(TlsOptions::default(), Rules::default(), true).unwrap(), address).await.unwrap();
-    dial(&dialer(TlsOptions { trusted_ca_file: pair.0, ..TlsOptions::default() }), address).await.expect("it can be trusted by name");
+    dial(&Dialer::new(TlsOptions::default(), TlsPolicy::default(), true).unwrap(), address).await.unwrap();
+    dial(&dialer(TlsOptions { trusted_ca_file: pair.0, ..TlsOptions::default() }), address).await.expect("the certificate can be pinned");
 }
 
 #[test]
-fn wrong_files_are_refused_with_what_to_do() {
-    let scratch = Scratch::new("wrong");
-    let ca = Authority::new(&scratch.0, "ca");
+fn invalid_files_are_rejected_with_a_fix() {
+    let scratch = ScratchDir::new("wrong");
+    let ca = TestCa::new(&scratch.0, "ca");
     let (one, two) = (ca.sign("one", "one", "localhost", 1), ca.sign("two", "two", "localhost", 2));
     let text = scratch.0.join("text");
     std::fs::write(&text, "not a certificate").unwrap();
     let missing = scratch.0.join("missing");
-    let refused = |certificate: &Path, key: &Path, authority: &Path| -> String {
+    let error_for = |certificate: &Path, key: &Path, ca_file: &Path| -> String {
         let options =
-            TlsOptions { cert_file: certificate.into(), key_file: key.into(), trusted_ca_file: authority.into(), ..TlsOptions::default() };
-        let error: TlsError = ServerTls::new(options, Rules::default()).unwrap_err();
+            TlsOptions { cert_file: certificate.into(), key_file: key.into(), trusted_ca_file: ca_file.into(), ..TlsOptions::default() };
+        let error: TlsError = ServerTls::new(options, TlsPolicy::default()).unwrap_err();
         error.to_string()
     };
     let none = Path::new("");
-    for (said, parts) in [
-        (refused(&missing, &one.1, none), ["C065", "missing"]),
-        (refused(&text, &one.1, none), ["C066", "BEGIN CERTIFICATE"]),
-        (refused(&one.1, &one.1, none), ["C066", "only a private key"]),
-        (refused(&one.0, &one.0, none), ["C066", "BEGIN PRIVATE KEY"]),
-        (refused(&one.0, &two.1, none), ["C067", "does not go with"]),
-        (refused(&one.0, none, none), ["C064", "one.crt"]),
-        (refused(&one.0, &one.1, &text), ["C066", "authority"]),
+    for (message, parts) in [
+        (error_for(&missing, &one.1, none), ["C065", "missing"]),
+        (error_for(&text, &one.1, none), ["C066", "BEGIN CERTIFICATE"]),
+        (error_for(&one.1, &one.1, none), ["C066", "only a private key"]),
+        (error_for(&one.0, &one.0, none), ["C066", "BEGIN PRIVATE KEY"]),
+        (error_for(&one.0, &two.1, none), ["C067", "does not match"]),
+        (error_for(&one.0, none, none), ["C064", "one.crt"]),
+        (error_for(&one.0, &one.1, &text), ["C066", "CA certificate"]),
     ] {
-        assert!(parts.iter().all(|part| said.contains(part)), "{said}");
+        assert!(parts.iter().all(|part| message.contains(part)), "{message}");
     }
 }
 
 #[tokio::test]
 async fn a_dialer_checks_the_allowed_names_of_the_server() {
-    let scratch = Scratch::new("server-names");
-    let ca = Authority::new(&scratch.0, "ca");
+    let scratch = ScratchDir::new("server-names");
+    let ca = TestCa::new(&scratch.0, "ca");
     let pair = ca.sign("server", "server", "localhost", 1);
-    let (address, _names) = listen(ServerTls::new(options(&pair, None), Rules::default()).unwrap()).await;
+    let (address, _names) = listen(ServerTls::new(options(&pair, None), TlsPolicy::default()).unwrap()).await;
     let by_name = |name: &str| dialer(TlsOptions { allowed_names: vec![name.into()], ..options(&pair, Some(&ca)) });
     let by_host = |host: &str| dialer(TlsOptions { allowed_hosts: vec![host.into()], ..options(&pair, Some(&ca)) });
     dial(&by_name("server"), address).await.unwrap();

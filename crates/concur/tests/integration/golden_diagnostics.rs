@@ -1,12 +1,13 @@
-//! Each file under `files/` is a description of a system; beside it stands what is found in it. A file is named for what it shows.
+//! Golden tests of diagnostics. Each `.toml` file in `files/` describes a system, and the `.txt` file of the same name holds the expected
+//! findings.
 //!
-//! `cargo xtask bless` rewrites the expected texts.
+//! `cargo xtask bless` regenerates the expected output.
 
 use concur_testkit::golden;
 use std::fmt::Write;
 use std::path::Path;
 
-fn found(text: &str) -> String {
+fn render_diagnostics(text: &str) -> String {
     let document = concur::Document::read(text);
     let mut out = String::new();
     for finding in document.findings() {
@@ -25,25 +26,25 @@ fn found(text: &str) -> String {
 }
 
 #[test]
-fn each_file_is_answered_with_what_stands_beside_it() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files");
+fn diagnostics_match_golden_files() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files");
     let mut seen = 0;
     let mut results = Vec::new();
-    for entry in std::fs::read_dir(&folder).unwrap() {
+    for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_none_or(|e| e != "toml") {
             continue;
         }
         seen += 1;
-        let got = found(&std::fs::read_to_string(&path).unwrap());
-        results.push(golden::check(&path.with_extension("txt"), &got));
+        let actual = render_diagnostics(&std::fs::read_to_string(&path).unwrap());
+        results.push(golden::check(&path.with_extension("txt"), &actual));
     }
     assert!(seen >= 16, "only {seen} files");
     golden::assert_all(results);
 }
 
 #[test]
-fn every_code_that_is_used_is_explained_once() {
+fn each_code_has_one_explanation() {
     let mut codes: Vec<_> = concur::explanations().iter().map(|e| e.code).collect();
     codes.sort_unstable();
     codes.dedup();

@@ -1,4 +1,4 @@
 //! Integration tests of the public API: running systems, and diagnostics for invalid files.
 
+mod embedded_cluster;
 mod golden_diagnostics;
-mod run;

@@ -51,7 +51,7 @@ fn run(input: &[u8]) -> bool {
 
 fn read_buckets(file: &[u8]) -> Result<(), BoltError> {
     let mut reader = Reader::open(Cursor::new(file), file.len() as u64)?;
-    // Each lookup reads the whole root, and an import makes about so many.
+    // Each lookup reads the whole root page, and an import makes about 16 lookups.
     for name in reader.buckets()?.iter().take(16) {
         reader.bucket(name)?.expect("a listed bucket exists").try_for_each(|entry| entry.map(drop))?;
     }

@@ -25,7 +25,7 @@ fn run(input: &[u8]) -> bool {
     let Ok((mut log, mut recovered)) = Log::open(disk_of(flags, blocks), options()) else { return false };
     let has_records = !recovered.groups.is_empty();
     if log.run().max(log.written().0) > 1 << 61 {
-        // The next start may rightly refuse a counter that has passed its limit.
+        // The next start may rightly reject a counter that has passed its limit.
         return has_records;
     }
     // A recovered log takes another record, and returns it after the next start.
@@ -46,7 +46,7 @@ fn disk_of(flags: u8, blocks: &[u8]) -> MemDisk {
         if flags & REPAIR != 0 {
             repair(segment, number);
         }
-        disk.create(number, SEGMENT_BYTES as u64).and_then(|()| disk.write(number, 0, segment)).expect("the disk has room");
+        disk.create(number, SEGMENT_BYTES as u64).and_then(|()| disk.write(number, 0, segment)).expect("the disk has space");
         disk.sync(number).and_then(|()| if flags & NAMED != 0 { disk.name(number) } else { Ok(()) }).expect("the disk has no faults");
     }
     disk
@@ -96,7 +96,7 @@ fn seeds() -> Vec<Vec<u8>> {
             9 => log = Log::open(log.into_disk(), options()).expect("an intact log").0,
             _ => {}
         }
-        log.write().expect("the disk has room");
+        log.write().expect("the disk has space");
         if step % 3 != 2 {
             log.sync().expect("the disk has no faults");
         }

@@ -8,7 +8,7 @@ use concur_kv::{Ordering, image_summary};
 use concur_parser_fuzz::input::{join, split};
 use concur_parser_fuzz::store;
 use concur_peers::{Configuration, Member};
-use concur_replica::{kept_key, stand_first};
+use concur_replica::{epoch_start_entries, stored_key};
 use concur_store::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
 
 concur_parser_fuzz::target!(run, seeds);
@@ -34,7 +34,7 @@ fn run(input: &[u8]) -> bool {
 }
 
 fn load(file: &[u8]) -> bool {
-    let is_restorable = concur_server::offline::examine(file).is_ok();
+    let is_restorable = concur_server::offline::inspect_snapshot(file).is_ok();
     let Ok(entries) = SnapshotReader::new(file).and_then(Iterator::collect) else {
         assert!(!is_restorable);
         return false;
@@ -70,13 +70,13 @@ fn repair(mut file: &mut [u8]) -> Option<()> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let head = stand_first(&Configuration::genesis("raft", vec![Member::default()]));
+    let head = epoch_start_entries(&Configuration::genesis("raft", vec![Member::default()]));
     let mut seeds = Vec::new();
     for ordering in [Ordering::Total, Ordering::PerKey] {
         let mut kv = store::empty(ordering);
         for command in store::commands() {
             kv.execute(&command, 0);
-            let entries = head.iter().cloned().chain(kv.image().map(|(key, value)| (kept_key(&key), value)));
+            let entries = head.iter().cloned().chain(kv.image().map(|(key, value)| (stored_key(&key), value)));
             let pieces: Vec<Bytes> = entries.flat_map(|(key, value)| [key, value]).collect();
             let file = write(&pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>());
             seeds.extend([join(&[FILE], [&file]), join(&[REPAIRED_FILE], [&file]), join(&[ENTRIES], pieces)]);

@@ -17,7 +17,7 @@ type Decoder = fn(&Bytes) -> bool;
 
 static DECODERS: LazyLock<Vec<Decoder>> = LazyLock::new(|| {
     let mut decoders: Vec<Decoder> = vec![
-        // A request by nobody is encoded without an account.
+        // An anonymous request is encoded without a user.
         |bytes| check_normalized(bytes, |value| if let Command::As { asker: Asker::Nobody, command } = value { *command } else { value }),
         |bytes| check_normalized(bytes, |value| if let Query::As { asker: Asker::Nobody, query } = value { *query } else { value }),
         check::<Reply>,

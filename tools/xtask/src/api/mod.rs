@@ -1,8 +1,8 @@
-//! Guards the public API: everything that a released commit offered must still be there.
+//! Checks API compatibility: every public item of a released commit must still exist.
 //!
 //! `tests/released/api/COMMIT.txt` has a line for each public path, with facts such as `fn put/3` (three parameters), `field name` and
-//! `impl Clone`. The check lists the work tree in the same way and compares. Types of parameters and fields are not compared; the
-//! programs of `released::check_programs` cover the common ones.
+//! `impl Clone`. The check lists the work tree in the same way and compares. Types of parameters and fields are not compared; the programs
+//! of `released::check_programs` cover the common ones.
 
 mod rustdoc;
 
@@ -11,7 +11,7 @@ use crate::shell::{files_below, read_file, root, target, write_if_changed};
 use anyhow::{Context, Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whatever users can reach from these crates is public.
+/// Every item reachable from these crates is public API.
 pub(crate) const PUBLIC_CRATES: [&str; 7] =
     ["concur", "concur-client", "concur-core", "concur-lab", "concur-proto", "concur-sim", "concur-viz"];
 

@@ -114,7 +114,7 @@ fn copy_sources() -> Result<()> {
     Ok(())
 }
 
-/// A test that fails anyway, or a filter that matches nothing, would say nothing about a defect.
+/// Checks that each test passes without its defect. A test that already fails, or a filter that matches nothing, would prove nothing.
 fn check_baseline(defects: &[&Defect]) -> Result<()> {
     let tests = defects.iter().filter_map(|defect| if let Check::Test(arguments) = &defect.caught_by { Some(arguments) } else { None });
     let tests: BTreeSet<&String> = tests.collect();

@@ -1,21 +1,21 @@
-//! The layers of ARCHITECTURE.md hold: the edges between crates are those of its table, and a protocol's name stands in its own
-//! folder and in the registry's list only. Inside a crate, modules point one way.
+//! Tests the layering in ARCHITECTURE.md: crate dependencies match its table, a protocol's name appears only in its own folder and in the
+//! registry, and a crate's modules have no large dependency cycles.
 
-mod modules;
+mod module_graph;
 
 use crate::shell::{root, rust_files};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// What each crate uses, as the table says.
-fn table() -> BTreeMap<String, BTreeSet<String>> {
+/// Each crate's dependencies, according to the table.
+fn documented_dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let text = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let rows = text.lines().filter(|line| line.starts_with("| `concur"));
     let full = |short: &str| if short == "concur" { short.to_owned() } else { format!("concur-{short}") };
     rows.map(|row| {
         let mut cells = row.trim_matches('|').split('|').map(str::trim);
         let name = cells.next().unwrap().trim_matches('`').to_owned();
-        (name, cells.next().unwrap().split_whitespace().filter(|word| *word != "–").map(full).collect())
+        (name, cells.next().unwrap().split_whitespace().filter(|is_word_char| *is_word_char != "–").map(full).collect())
     })
     .collect()
 }
@@ -39,41 +39,44 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn crates_use_what_the_table_says() {
+fn crate_dependencies_match_the_architecture_table() {
     let mut edges = dependencies();
     edges.values_mut().for_each(|names| names.retain(|name| name.starts_with("concur")));
-    assert_eq!(edges, table(), "left: the manifests; right: the table in ARCHITECTURE.md");
+    assert_eq!(edges, documented_dependencies(), "left: the manifests; right: the table in ARCHITECTURE.md");
 }
 
-/// So many modules may use one another in a circle: a parent and its closest children.
-const CIRCLE_MAX: usize = 3;
+/// The largest allowed dependency cycle: a parent module and its closest children.
+const CYCLE_MODULES_MAX: usize = 3;
 
 #[test]
-fn modules_of_a_crate_point_one_way() {
+fn modules_have_no_large_dependency_cycles() {
     let mut found = Vec::new();
     for dir in packages().into_iter().chain([root().join("tools/fuzz")]) {
-        let uses = modules::uses(&dir.join("src"));
+        let uses = module_graph::dependency_graph(&dir.join("src"));
         assert!(!uses.is_empty(), "{} has no modules", dir.display());
-        let large = modules::circles(&uses).into_iter().filter(|circle| circle.len() > CIRCLE_MAX);
-        found.extend(large.map(|circle| format!("{}: {circle:?}", dir.display())));
+        let large = module_graph::find_cycles(&uses).into_iter().filter(|cycle| cycle.len() > CYCLE_MODULES_MAX);
+        found.extend(large.map(|cycle| format!("{}: {cycle:?}", dir.display())));
     }
-    assert!(found.is_empty(), "modules import one another in a circle:\n{}", found.join("\n"));
+    assert!(found.is_empty(), "modules have a dependency cycle:\n{}", found.join("\n"));
 }
 
 #[test]
-fn a_circle_is_seen() {
+fn cycle_is_detected() {
     let uses = |name: &str, of: &[&str]| (name.to_owned(), of.iter().map(|&of| of.to_owned()).collect());
     let uses = BTreeMap::from([uses("a", &["b"]), uses("b", &["c"]), uses("c", &["a", "d"]), uses("d", &[])]);
-    let circle = ["a", "b", "c"].map(str::to_owned);
-    assert_eq!(modules::circles(&uses), [BTreeSet::from(circle)]);
+    let cycle = ["a", "b", "c"].map(str::to_owned);
+    assert_eq!(module_graph::find_cycles(&uses), [BTreeSet::from(cycle)]);
 }
 
 #[test]
-fn only_the_server_and_the_client_know_sockets() {
-    let (heavy, dependencies) = (["tokio", "hyper", "tonic"], dependencies());
+fn deterministic_crates_have_no_network_dependencies() {
+    let (network_crates, dependencies) = (["tokio", "hyper", "tonic"], dependencies());
     for name in ["core", "network", "decision", "execution", "kv", "store", "replica", "sim", "example-viewstamped"] {
-        let is_heavy = |dependency: &String| heavy.iter().any(|prefix| dependency.starts_with(prefix));
-        assert!(!dependencies[&format!("concur-{name}")].iter().any(is_heavy), "concur-{name} must not know sockets");
+        let is_network_crate = |dependency: &String| network_crates.iter().any(|prefix| dependency.starts_with(prefix));
+        assert!(
+            !dependencies[&format!("concur-{name}")].iter().any(is_network_crate),
+            "concur-{name} must not depend on networking crates"
+        );
     }
 }
 
@@ -86,8 +89,8 @@ fn each_crate_has_at_most_one_integration_binary() {
     }
 }
 
-/// The code of a file: without comments, and without its unit tests.
-fn code(path: &Path) -> String {
+/// A file's code, without comments and unit tests.
+fn code_without_comments(path: &Path) -> String {
     let text = std::fs::read_to_string(path).unwrap();
     let text = text.split("#[cfg(test)]").next().unwrap_or_default();
     text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
@@ -96,30 +99,30 @@ fn code(path: &Path) -> String {
 #[test]
 fn a_protocol_is_named_in_its_folder_and_in_the_registry_only() {
     let decision = root().join("crates/concur-decision/src");
-    // What several protocols share stands in a folder too, and is none.
+    // Shared code also has a folder, but is not a protocol.
     let is_protocol = |p: &PathBuf| std::fs::read_to_string(p.join("mod.rs")).is_ok_and(|text| text.contains("const TRAITS: Traits"));
     let folders = std::fs::read_dir(&decision).unwrap().map(|e| e.unwrap().path()).filter(is_protocol);
     let names: Vec<String> = folders.map(|p| p.file_name().unwrap().to_str().unwrap().to_owned()).collect();
     assert!(names.len() >= 2, "{names:?}");
     let files = packages().into_iter().flat_map(|dir| rust_files(&dir.join("src")).unwrap());
-    let word = |c: char| c.is_alphanumeric() || c == '_';
+    let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     for file in files {
         let own_folder = file.strip_prefix(&decision).ok().and_then(|p| p.components().next()).map(|c| c.as_os_str().to_owned());
         let generated = file.components().any(|c| c.as_os_str() == "generated");
         if generated || file == decision.join("lib.rs") {
             continue;
         }
-        // A word in capitals is part of a text that etcd's API prescribes; one that begins with one, in a text, is part of a title.
-        let named = |w: &&str, text: bool| {
-            let mut letters = w.chars();
-            let capital = letters.next().is_some_and(char::is_uppercase);
-            names.contains(&w.to_lowercase()) && letters.any(|c| c.is_lowercase()) && !(text && capital)
+        // Skip all-caps words, which belong to etcd's fixed texts, and capitalised words in string literals, which are titles.
+        let names_protocol = |w: &&str, text: bool| {
+            let mut chars = w.chars();
+            let capital = chars.next().is_some_and(char::is_uppercase);
+            names.contains(&w.to_lowercase()) && chars.any(|c| c.is_lowercase()) && !(text && capital)
         };
-        let code = code(&file);
+        let code = code_without_comments(&file);
         let parts = code.split('"').enumerate();
-        for found in parts.flat_map(|(at, part)| part.split(|c| !word(c)).filter(move |w| named(w, at % 2 == 1))) {
-            let at_home = own_folder.as_ref().is_some_and(|folder| *folder == *found.to_lowercase());
-            assert!(at_home, "{} names {found}: iterate the registry instead", file.display());
+        for found in parts.flat_map(|(at, part)| part.split(|c| !is_word_char(c)).filter(move |w| names_protocol(w, at % 2 == 1))) {
+            let in_own_folder = own_folder.as_ref().is_some_and(|folder| *folder == *found.to_lowercase());
+            assert!(in_own_folder, "{} names {found}: iterate the registry instead", file.display());
         }
     }
 }

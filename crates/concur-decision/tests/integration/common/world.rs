@@ -1,78 +1,78 @@
 //! The replicas of a test world, their disks, and the messages between them.
 
-use super::cast::{Cast, Setup, batch, config, r};
+use super::test_protocol::{Setup, TestProtocol, batch, config, replica_id};
 use concur_core::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) struct World<P: Cast> {
+pub(crate) struct World<P: TestProtocol> {
     pub(crate) setup: Setup,
     pub(crate) now: Time,
     pub(crate) nodes: Vec<Node<P>>,
     /// The undelivered messages.
-    pub(crate) wires: Vec<(ReplicaId, ReplicaId, P::Message)>,
-    /// Links that are down, one way.
-    pub(crate) cut: BTreeSet<(ReplicaId, ReplicaId)>,
-    /// Everything that any replica ever decided.
+    pub(crate) in_flight: Vec<(ReplicaId, ReplicaId, P::Message)>,
+    /// The directed links that are down.
+    pub(crate) cut_links: BTreeSet<(ReplicaId, ReplicaId)>,
+    /// Every value that any replica has decided.
     pub(crate) chosen: BTreeMap<u64, Value>,
-    /// And how it is ordered.
+    /// The order of each decided value.
     pub(crate) orders: BTreeMap<u64, P::Order>,
-    /// The most instances that any replica ever applied.
+    /// The highest number of instances that any replica has applied.
     pub(crate) executed: u64,
-    /// One past the last value that was applied at its origin, ever.
+    /// One past the last slot whose value was applied at its origin.
     pub(crate) acknowledged: u64,
-    /// What each read must cover.
-    pub(crate) demanded: BTreeMap<(ReplicaId, ReadId), u64>,
+    /// The position that each pending read must cover.
+    pub(crate) pending_reads: BTreeMap<(ReplicaId, ReadId), u64>,
     pub(crate) notes: BTreeMap<&'static str, u64>,
     leaders: BTreeMap<u64, ReplicaId>,
-    /// The durable votes: by whom, in which slot, at which ballot, and for what.
+    /// The durable votes, by replica, slot and ballot.
     voted: BTreeMap<(usize, u64, Ballot), Value>,
     boots: u64,
 }
 
-pub(crate) struct Node<P: Cast> {
-    /// Nothing while it is down.
+pub(crate) struct Node<P: TestProtocol> {
+    /// `None` while the replica is down.
     pub(crate) core: Option<P>,
     pub(crate) cx: Context<P>,
     pub(crate) timers: BTreeMap<P::Timer, Time>,
     pub(crate) disk: ModelDisk<P::Record, P::Message>,
-    /// Whether everything is durable at once.
-    pub(crate) quick_disk: bool,
-    /// How many instances are applied, and the order of the last.
+    /// Whether records become durable immediately.
+    pub(crate) instant_sync: bool,
+    /// The number of applied instances, and the order of the last.
     pub(crate) executed: u64,
-    last: Option<P::Order>,
-    /// How much of it is durable.
-    pub(crate) saved: Mark<P::Order>,
-    /// Decided, and not yet applied.
-    ahead: BTreeMap<u64, (Value, P::Order)>,
+    last_order: Option<P::Order>,
+    /// The mark of the durably stored state.
+    pub(crate) saved_mark: Mark<P::Order>,
+    /// Values that are decided but not yet applied.
+    unapplied: BTreeMap<u64, (Value, P::Order)>,
     pub(crate) fetches: Vec<(ReplicaId, u64)>,
     pub(crate) refused: Vec<(BatchId, Refusal)>,
     pub(crate) reads: Vec<(ReadId, u64)>,
     pub(crate) refused_reads: Vec<(ReadId, Refusal)>,
 }
 
-impl<P: Cast> World<P> {
-    /// Replicas that start from nothing.
+impl<P: TestProtocol> World<P> {
+    /// Starts replicas without any records.
     pub(crate) fn new(setup: Setup) -> Self {
-        let none = vec![Vec::new(); setup.replicas()];
-        Self::from_records(setup, none)
+        let no_records = vec![Vec::new(); setup.replicas()];
+        Self::from_records(setup, no_records)
     }
 
-    /// Replicas that start from these records.
-    pub(crate) fn from_records(setup: Setup, each: Vec<Vec<P::Record>>) -> Self {
-        let nodes = each.into_iter().enumerate().map(|(i, stored)| Node::new(&setup, i, stored)).collect();
+    /// Starts replicas from these records.
+    pub(crate) fn from_records(setup: Setup, per_replica: Vec<Vec<P::Record>>) -> Self {
+        let nodes = per_replica.into_iter().enumerate().map(|(i, stored)| Node::new(&setup, i, stored)).collect();
         let mut world = Self {
             setup,
             now: Time::from_millis(10_000),
             nodes,
-            wires: Vec::new(),
-            cut: BTreeSet::new(),
+            in_flight: Vec::new(),
+            cut_links: BTreeSet::new(),
             chosen: BTreeMap::new(),
             orders: BTreeMap::new(),
             executed: 0,
             acknowledged: 0,
-            demanded: BTreeMap::new(),
+            pending_reads: BTreeMap::new(),
             notes: BTreeMap::new(),
             leaders: BTreeMap::new(),
             voted: BTreeMap::new(),
@@ -80,12 +80,12 @@ impl<P: Cast> World<P> {
         };
         for i in 0..world.nodes.len() {
             let fresh = world.setup.fresh && world.nodes[i].disk.durable.is_empty();
-            world.boot(i, fresh).expect("records that agree with themselves");
+            world.boot(i, fresh).expect("consistent records");
         }
         world
     }
 
-    /// Starts a replica again, from what is durable.
+    /// Restarts a replica from its durable state.
     pub(crate) fn start(&mut self, i: usize) -> Result<(), Corrupt> {
         self.boot(i, false)
     }
@@ -95,34 +95,34 @@ impl<P: Cast> World<P> {
         let rng = Rng::new(self.setup.seed * 1_000_003 + self.boots);
         let node = &mut self.nodes[i];
         node.cx = Context::new(self.now, rng, Arc::new(config::<P>(&self.setup, i)));
-        let (records, mark) = (node.disk.durable.clone(), node.saved.clone());
-        let boot = Boot { records, mark, first: self.setup.first, fresh, boot: BootCount(self.boots) };
+        let (records, mark) = (node.disk.durable.clone(), node.saved_mark.clone());
+        let boot = Boot { records, mark, first: self.setup.first_leader, fresh, boot: BootCount(self.boots) };
         node.core = Some(P::recover(boot, &mut node.cx)?);
-        node.executed = node.saved.frontier.below(LaneId(0));
-        node.last = node.saved.order(LaneId(0)).cloned();
+        node.executed = node.saved_mark.frontier.below(LaneId(0));
+        node.last_order = node.saved_mark.order(LaneId(0)).cloned();
         self.take_effects(i);
         Ok(())
     }
 
-    /// Stops a replica; `survive` of its records that were not known durable turn out to be.
-    pub(crate) fn crash(&mut self, i: usize, survive: usize) {
-        self.check_votes(i, survive);
+    /// Crashes a replica. The first `surviving_records` of its unsynced records survive.
+    pub(crate) fn crash(&mut self, i: usize, surviving_records: usize) {
+        self.check_votes(i, surviving_records);
         let node = &mut self.nodes[i];
         node.core = None;
-        node.disk.crash(survive);
+        node.disk.crash(surviving_records);
         node.timers.clear();
-        node.ahead.clear();
+        node.unapplied.clear();
         node.fetches.clear();
-        self.demanded.retain(|&(by, _), _| by != r(i));
+        self.pending_reads.retain(|&(by, _), _| by != replica_id(i));
         // A replica's messages to itself do not survive its process.
-        self.wires.retain(|(from, to, _)| (*from, *to) != (r(i), r(i)));
+        self.in_flight.retain(|(from, to, _)| (*from, *to) != (replica_id(i), replica_id(i)));
     }
 
     pub(crate) fn input(&mut self, i: usize, input: Input<P>) {
         if let Input::Read { id, .. } = &input
             && self.nodes[i].core.is_some()
         {
-            self.demanded.insert((r(i), *id), P::demand(self));
+            self.pending_reads.insert((replica_id(i), *id), P::required_read_position(self));
         }
         let node = &mut self.nodes[i];
         node.cx.now = self.now;
@@ -135,16 +135,16 @@ impl<P: Cast> World<P> {
         for effect in self.nodes[i].cx.take_effects() {
             let node = &mut self.nodes[i];
             match effect {
-                Effect::Persist(record) => node.disk.persist(through_bytes(&record)),
+                Effect::Persist(record) => node.disk.persist(round_trip(&record)),
                 Effect::Send { to, message, after } => node.disk.send(after, to, message),
-                Effect::Solicit { .. } => unreachable!("whoever is needed is sent to"),
+                Effect::Solicit { .. } => unreachable!("these protocols send to explicit recipients"),
                 Effect::Arm { timer, due } => drop(node.timers.insert(timer, due)),
                 Effect::Disarm { timer } => drop(node.timers.remove(&timer)),
                 Effect::Decide { run, value, order } => self.decide(i, run, &value, &order),
-                Effect::ReadAt { id, frontier } => self.answer_read(i, id, frontier.below(LaneId(0))),
+                Effect::ReadAt { id, frontier } => self.complete_read(i, id, frontier.below(LaneId(0))),
                 Effect::Refuse { id, reason } => node.refused.push((id, reason)),
                 Effect::RefuseRead { id, reason } => {
-                    self.demanded.remove(&(r(i), id)).expect("a read is answered once");
+                    self.pending_reads.remove(&(replica_id(i), id)).expect("a read completes only once");
                     node.refused_reads.push((id, reason));
                 }
                 Effect::Fetch { from, frontier } => node.fetches.push((from, frontier.below(LaneId(0)))),
@@ -154,8 +154,8 @@ impl<P: Cast> World<P> {
         if P::TRAITS.has_leader {
             self.check_leader(i);
         }
-        self.release(i);
-        if self.nodes[i].quick_disk {
+        self.release_messages(i);
+        if self.nodes[i].instant_sync {
             self.sync(i);
         }
     }
@@ -168,7 +168,7 @@ impl<P: Cast> World<P> {
             let known = self.orders.entry(slot).or_insert_with(|| order.clone());
             assert_eq!(known, order, "seed {seed}: replica {i} orders slot {slot} differently");
             if slot >= self.nodes[i].executed {
-                self.nodes[i].ahead.insert(slot, (value.clone(), order.clone()));
+                self.nodes[i].unapplied.insert(slot, (value.clone(), order.clone()));
             }
         }
         self.execute(i);
@@ -176,38 +176,38 @@ impl<P: Cast> World<P> {
 
     fn execute(&mut self, i: usize) {
         let node = &mut self.nodes[i];
-        while let Some((value, order)) = node.ahead.remove(&node.executed) {
+        while let Some((value, order)) = node.unapplied.remove(&node.executed) {
             node.executed += 1;
-            node.last = Some(order);
-            if value.id().is_some_and(|id| id.origin == r(i)) {
+            node.last_order = Some(order);
+            if value.id().is_some_and(|id| id.origin == replica_id(i)) {
                 self.acknowledged = self.acknowledged.max(node.executed);
             }
         }
         self.executed = self.executed.max(node.executed);
     }
 
-    fn answer_read(&mut self, i: usize, id: ReadId, below: u64) {
-        let demanded = self.demanded.remove(&(r(i), id)).expect("a read is answered once");
-        assert!(below >= demanded, "seed {}: replica {i} reads at {below}, and must cover {demanded}", self.setup.seed);
+    fn complete_read(&mut self, i: usize, id: ReadId, below: u64) {
+        let required = self.pending_reads.remove(&(replica_id(i), id)).expect("a read completes only once");
+        assert!(below >= required, "seed {}: replica {i} reads at {below}, and must cover {required}", self.setup.seed);
         self.nodes[i].reads.push((id, below));
     }
 
     fn check_leader(&mut self, i: usize) {
-        let seen = self.inspect(i);
-        if seen.role == "leader" {
-            let known = *self.leaders.entry(seen.ballot).or_insert(r(i));
-            assert_eq!(known, r(i), "seed {}: two leaders at {}", self.setup.seed, seen.ballot);
+        let inspection = self.inspect(i);
+        if inspection.role == "leader" {
+            let known = *self.leaders.entry(inspection.ballot).or_insert(replica_id(i));
+            assert_eq!(known, replica_id(i), "seed {}: two leaders at {}", self.setup.seed, inspection.ballot);
         }
     }
 
-    /// Everything persisted becomes durable, and what waited for it leaves.
+    /// Makes all persisted records durable, and sends the messages that waited for them.
     pub(crate) fn sync(&mut self, i: usize) {
         self.check_votes(i, usize::MAX);
         self.nodes[i].disk.sync();
-        self.release(i);
+        self.release_messages(i);
     }
 
-    /// The first so many records that are not durable yet are about to be.
+    /// Checks the votes in the first `count` unsynced records, which are about to become durable.
     fn check_votes(&mut self, i: usize, count: usize) {
         for (slot, ballot, value) in self.nodes[i].disk.unsynced.iter().take(count).flat_map(P::votes) {
             let known = self.voted.entry((i, slot, ballot)).or_insert_with(|| value.clone());
@@ -215,38 +215,38 @@ impl<P: Cast> World<P> {
         }
     }
 
-    fn release(&mut self, i: usize) {
-        for (to, message) in self.nodes[i].disk.leaving() {
-            self.wires.extend(to.iter().map(|to| (r(i), to, message.clone())));
+    fn release_messages(&mut self, i: usize) {
+        for (to, message) in self.nodes[i].disk.take_sendable() {
+            self.in_flight.extend(to.iter().map(|to| (replica_id(i), to, message.clone())));
         }
     }
 
     pub(crate) fn deliver(&mut self, index: usize) {
-        let (from, to, message) = self.wires.remove(index);
+        let (from, to, message) = self.in_flight.remove(index);
         self.receive(from, to, &message);
     }
 
-    /// A message arrives, unless its link is down.
+    /// Delivers a message, unless its link is down.
     pub(crate) fn receive(&mut self, from: ReplicaId, to: ReplicaId, message: &P::Message) {
-        if !self.cut.contains(&(from, to)) {
-            self.input(usize::from(to.0), Input::Receive { from, message: through_bytes(message) });
+        if !self.cut_links.contains(&(from, to)) {
+            self.input(usize::from(to.0), Input::Receive { from, message: round_trip(message) });
         }
     }
 
-    /// Delivers what is on its way, in order, until nothing is; no time passes.
+    /// Delivers messages in order until none are in flight. No time passes.
     pub(crate) fn settle(&mut self) {
-        self.settle_but(|_, _, _| false);
+        self.settle_except(|_, _, _| false);
     }
 
-    /// Delivers, in order, what is not held back, until nothing else is on its way.
-    pub(crate) fn settle_but(&mut self, held: impl Fn(ReplicaId, ReplicaId, &P::Message) -> bool) {
-        while let Some(next) = self.wires.iter().position(|(from, to, message)| !held(*from, *to, message)) {
+    /// Delivers messages in order until only the held ones remain.
+    pub(crate) fn settle_except(&mut self, is_held: impl Fn(ReplicaId, ReplicaId, &P::Message) -> bool) {
+        while let Some(next) = self.in_flight.iter().position(|(from, to, message)| !is_held(*from, *to, message)) {
             self.deliver(next);
         }
     }
 
-    /// Fires the timer that is due first, and moves the clock there; false if that is later than `until`.
-    pub(crate) fn fire(&mut self, until: Time) -> bool {
+    /// Advances the clock to the earliest timer and fires it. Returns false if no timer is due by `until`.
+    pub(crate) fn fire_timer(&mut self, until: Time) -> bool {
         let armed = self.nodes.iter().enumerate().flat_map(|(i, node)| node.timers.iter().map(move |(&timer, &due)| (due, i, timer)));
         let Some((due, i, timer)) = armed.min().filter(|&(due, ..)| due <= until) else { return false };
         self.now = self.now.max(due);
@@ -255,20 +255,21 @@ impl<P: Cast> World<P> {
         true
     }
 
-    /// Lets time pass with links that are instant.
+    /// Advances time, delivering messages instantly.
     pub(crate) fn run(&mut self, millis: u64) {
         let until = self.now + Duration::from_millis(millis);
         self.settle();
-        while self.fire(until) {
+        while self.fire_timer(until) {
             self.settle();
         }
         self.now = until;
     }
 
-    /// Cuts every link between these and the others.
-    pub(crate) fn isolate(&mut self, those: &[usize]) {
+    /// Cuts every link between the selected replicas and the others.
+    pub(crate) fn isolate(&mut self, selected: &[usize]) {
         let pairs = (0..self.nodes.len()).flat_map(|a| (0..self.nodes.len()).map(move |b| (a, b)));
-        self.cut.extend(pairs.filter(|(a, b)| those.contains(a) != those.contains(b)).map(|(a, b)| (r(a), r(b))));
+        self.cut_links
+            .extend(pairs.filter(|(a, b)| selected.contains(a) != selected.contains(b)).map(|(a, b)| (replica_id(a), replica_id(b))));
     }
 
     pub(crate) fn submit(&mut self, i: usize, number: u64) {
@@ -281,88 +282,89 @@ impl<P: Cast> World<P> {
         id
     }
 
-    /// Everything applied here is durable and may be truncated; records are rewritten as a checkpoint, which is as good as all.
+    /// Stores the applied state durably, allows truncation, and replaces the records with a checkpoint, which must be equivalent to them.
     pub(crate) fn compact(&mut self, i: usize) {
         self.sync(i);
         let node = &mut self.nodes[i];
-        node.saved = node.mark();
-        let floor = node.saved.frontier.clone();
+        node.saved_mark = node.mark();
+        let floor = node.saved_mark.frontier.clone();
         self.input(i, Input::Floor(floor));
         self.sync(i);
         let node = &mut self.nodes[i];
         let Some(core) = &node.core else { return };
         node.disk.durable = core.checkpoint();
-        let again = |records: &[P::Record]| {
-            let core = Self::recover(&self.setup, i, records.to_vec(), node.saved.clone());
-            core.expect("a checkpoint agrees with itself").checkpoint()
+        let recover_checkpoint = |records: &[P::Record]| {
+            let core = Self::recover(&self.setup, i, records.to_vec(), node.saved_mark.clone());
+            core.expect("a consistent checkpoint").checkpoint()
         };
-        let settled = if P::CHECKPOINT_SETTLES { again(&again(&node.disk.durable)) } else { node.disk.durable.clone() };
-        assert_eq!(again(&settled), settled, "seed {}: replica {i}", self.setup.seed);
+        let settled =
+            if P::CHECKPOINT_SETTLES { recover_checkpoint(&recover_checkpoint(&node.disk.durable)) } else { node.disk.durable.clone() };
+        assert_eq!(recover_checkpoint(&settled), settled, "seed {}: replica {i}", self.setup.seed);
     }
 
-    /// Gives replica `i` the snapshot that it asked for first, if the peer that it asked has it.
+    /// Installs the first snapshot that replica `i` requested, if the source has it.
     pub(crate) fn install(&mut self, i: usize) {
         if self.nodes[i].fetches.is_empty() {
             return;
         }
-        let (from, least) = self.nodes[i].fetches.remove(0);
-        let theirs = &self.nodes[usize::from(from.0)];
-        let (executed, state) = (theirs.executed, theirs.mark());
-        if theirs.core.is_some() && executed >= least && executed > self.nodes[i].executed {
+        let (from, position_min) = self.nodes[i].fetches.remove(0);
+        let source = &self.nodes[usize::from(from.0)];
+        let (executed, state) = (source.executed, source.mark());
+        if source.core.is_some() && executed >= position_min && executed > self.nodes[i].executed {
             let node = &mut self.nodes[i];
             node.executed = executed;
-            node.last = state.order(LaneId(0)).cloned();
-            node.saved = state.clone();
-            node.ahead.retain(|&slot, _| slot >= executed);
+            node.last_order = state.order(LaneId(0)).cloned();
+            node.saved_mark = state.clone();
+            node.unapplied.retain(|&slot, _| slot >= executed);
             self.input(i, Input::Installed(state));
             self.execute(i);
         }
     }
 
-    /// Who leads or coordinates, of those who believe so the one at the highest ballot.
+    /// The replica with the highest ballot among those that consider themselves leader or coordinator.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let leads = |i: &usize| self.nodes[*i].core.is_some() && matches!(self.inspect(*i).role, "leader" | "coordinator");
-        (0..self.nodes.len()).filter(leads).max_by_key(|&i| self.inspect(i).ballot)
+        let is_leader = |i: &usize| self.nodes[*i].core.is_some() && matches!(self.inspect(*i).role, "leader" | "coordinator");
+        (0..self.nodes.len()).filter(is_leader).max_by_key(|&i| self.inspect(i).ballot)
     }
 
-    /// One past the last instance that was decided, by anybody.
+    /// One past the last instance that any replica has decided.
     pub(crate) fn decided(&self) -> u64 {
         self.chosen.last_key_value().map_or(0, |(&slot, _)| slot + 1)
     }
 
-    /// What a replica says of itself.
+    /// The replica's reported state.
     pub(crate) fn inspect(&self, i: usize) -> Inspection {
         self.nodes[i].core.as_ref().expect("running").inspect()
     }
 
-    pub(crate) fn noted(&self, name: &str) -> u64 {
+    pub(crate) fn note_count(&self, name: &str) -> u64 {
         self.notes.get(name).copied().unwrap_or(0)
     }
 
-    /// Whether nothing will happen by itself.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.wires.is_empty() && self.nodes.iter().all(|node| node.timers.is_empty())
+    /// Whether no messages are in flight and no timers are armed.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && self.nodes.iter().all(|node| node.timers.is_empty())
     }
 
-    /// A core on its own, from these records and this applied state.
+    /// Recovers a standalone core from records and an applied state.
     pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<P::Record>, mark: Mark<P::Order>) -> Result<P, Corrupt> {
         let mut cx = Context::new(Time(0), Rng::new(0), Arc::new(config::<P>(setup, i)));
         P::recover(Boot { records, mark, first: None, fresh: false, boot: BootCount(1) }, &mut cx)
     }
 }
 
-impl<P: Cast> Node<P> {
+impl<P: TestProtocol> Node<P> {
     fn new(setup: &Setup, i: usize, stored: Vec<P::Record>) -> Self {
         Self {
             core: None,
             cx: Context::new(Time(0), Rng::new(0), Arc::new(config::<P>(setup, i))),
             timers: BTreeMap::new(),
             disk: ModelDisk::new(stored),
-            quick_disk: true,
+            instant_sync: true,
             executed: 0,
-            last: None,
-            saved: Mark::start(Epoch(0)),
-            ahead: BTreeMap::new(),
+            last_order: None,
+            saved_mark: Mark::start(Epoch(0)),
+            unapplied: BTreeMap::new(),
             fetches: Vec::new(),
             refused: Vec::new(),
             reads: Vec::new(),
@@ -371,11 +373,11 @@ impl<P: Cast> Node<P> {
     }
 
     fn mark(&self) -> Mark<P::Order> {
-        let orders = self.last.iter().cloned().map(Some).collect();
+        let orders = self.last_order.iter().cloned().map(Some).collect();
         Mark { frontier: Frontier::slots(Epoch(0), self.executed), orders }
     }
 }
 
-fn through_bytes<T: Wire>(written: &T) -> T {
-    T::from_bytes(&written.to_bytes()).expect("what is written is read")
+fn round_trip<T: Wire>(value: &T) -> T {
+    T::from_bytes(&value.to_bytes()).expect("the encoding round-trips")
 }

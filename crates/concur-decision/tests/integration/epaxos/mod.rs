@@ -1,11 +1,11 @@
 //! EPaxos under random schedules: no command is lost, reordered or blocked.
 
-// The dependency graph of `concur-execution` is compiled in here, so that no crate of protocols depends on that crate.
-mod found;
+// The dependency graph of `concur-execution` is included by path, so that the protocol crate does not depend on that crate.
 #[path = "../../../../concur-execution/src/graph.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub)]
 mod graph;
-mod restart;
+mod regressions;
+mod restarts;
 mod validation;
 mod world;
 
@@ -16,13 +16,21 @@ use std::time::Duration;
 use world::{Setup, World};
 
 fn setup(voters: usize, seed: u64) -> Setup {
-    Setup { voters, seed, clients: 2 * voters, keys: 3, writes: 3, retained_bytes_max: 1 << 20, faults: Duration::from_millis(1500) }
+    Setup {
+        voters,
+        seed,
+        clients: 2 * voters,
+        keys: 3,
+        writes: 3,
+        retained_bytes_max: 1 << 20,
+        fault_duration: Duration::from_millis(1500),
+    }
 }
 
-/// How many seeds a loop takes: fewer in debug builds.
-fn seeds(debug: u64, optimised: u64) -> u64 {
-    let from = std::env::var("EPAXOS_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-    from.unwrap_or(if cfg!(debug_assertions) { debug } else { optimised })
+/// The number of seeds to run, which is lower in debug builds.
+fn seed_count(debug: u64, optimised: u64) -> u64 {
+    let override_seeds = std::env::var("EPAXOS_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
+    override_seeds.unwrap_or(if cfg!(debug_assertions) { debug } else { optimised })
 }
 
 fn sweep(name: &str, count: u64, setup: impl Fn(u64) -> Setup) -> BTreeMap<&'static str, u64> {
@@ -45,9 +53,9 @@ fn sweep(name: &str, count: u64, setup: impl Fn(u64) -> Setup) -> BTreeMap<&'sta
 #[test]
 fn random_faults_lose_and_block_nothing() {
     for voters in [3, 5] {
-        let notes = sweep(&format!("{voters} voters"), seeds(60, 1000), |seed| setup(voters, seed));
+        let notes = sweep(&format!("{voters} voters"), seed_count(60, 1000), |seed| setup(voters, seed));
         for transition in EPaxos::TRAITS.transitions {
-            assert!(notes.contains_key(transition), "{voters} voters never passed: {transition}");
+            assert!(notes.contains_key(transition), "{voters} voters never covered: {transition}");
         }
     }
 }
@@ -55,7 +63,7 @@ fn random_faults_lose_and_block_nothing() {
 #[test]
 fn groups_of_any_size_decide() {
     for voters in [1, 2, 4, 6, 7] {
-        sweep(&format!("{voters} voters"), seeds(12, 100), |seed| setup(voters, seed));
+        sweep(&format!("{voters} voters"), seed_count(12, 100), |seed| setup(voters, seed));
     }
 }
 
@@ -63,21 +71,21 @@ fn groups_of_any_size_decide() {
 fn lagging_replica_fetches_a_snapshot() {
     for voters in [3, 5] {
         let setup = |seed| Setup { retained_bytes_max: 2000, ..setup(voters, seed) };
-        sweep(&format!("little kept by {voters} voters"), seeds(40, 500), setup);
+        sweep(&format!("{voters} voters with low retention"), seed_count(40, 500), setup);
     }
 }
 
 #[test]
 fn one_key_takes_writes_of_64_clients() {
     for keys in [0, 1] {
-        let hot = |seed| Setup { clients: 64, keys, writes: 20, faults: Duration::from_millis(400), ..setup(3, seed) };
-        sweep("sixty-four clients, one key", seeds(2, 20), hot);
+        let hot = |seed| Setup { clients: 64, keys, writes: 20, fault_duration: Duration::from_millis(400), ..setup(3, seed) };
+        sweep("sixty-four clients, one key", seed_count(2, 20), hot);
     }
 }
 
 #[test]
 fn fast_path_decides_everything_without_faults_or_conflicts() {
-    let setup = |seed| Setup { keys: 1 << 40, faults: Duration::ZERO, writes: 50, ..setup(3, seed) };
+    let setup = |seed| Setup { keys: 1 << 40, fault_duration: Duration::ZERO, writes: 50, ..setup(3, seed) };
     let notes = sweep("calm", 2, setup);
     assert_eq!(notes.get("slow path"), None);
     assert_eq!(notes["fast path"], 2 * 6 * 50);

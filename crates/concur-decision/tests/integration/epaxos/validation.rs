@@ -9,11 +9,11 @@ use std::time::Duration;
 
 const VOTERS: u8 = 5;
 
-/// Five cores whose links deliver what a test allows. Records are durable at once.
+/// Five cores whose links deliver only the messages that a test allows. Records are durable immediately.
 struct Group {
     cores: Vec<Option<EPaxos>>,
     contexts: Vec<Context<EPaxos>>,
-    flying: Vec<(u8, u8, Message)>,
+    in_flight: Vec<(u8, u8, Message)>,
     decided: BTreeMap<Instance, (Value, Deps)>,
     notes: Vec<&'static str>,
 }
@@ -36,14 +36,14 @@ impl Group {
         });
         let contexts = contexts.collect();
         let mut group =
-            Self { cores: vec![None; usize::from(VOTERS)], contexts, flying: Vec::new(), decided: BTreeMap::new(), notes: Vec::new() };
+            Self { cores: vec![None; usize::from(VOTERS)], contexts, in_flight: Vec::new(), decided: BTreeMap::new(), notes: Vec::new() };
         (0..VOTERS).for_each(|at| group.start(at, Vec::new()));
         group
     }
 
     fn start(&mut self, at: u8, records: Vec<Record>) {
         let boot = Boot { records, mark: Mark::start(Epoch(1)), first: None, fresh: false, boot: BootCount(1) };
-        let core = EPaxos::recover(boot, &mut self.contexts[usize::from(at)]).expect("nothing is corrupt");
+        let core = EPaxos::recover(boot, &mut self.contexts[usize::from(at)]).expect("valid records");
         self.cores[usize::from(at)] = Some(core);
         self.perform(at);
     }
@@ -65,8 +65,8 @@ impl Group {
     fn perform(&mut self, at: u8) {
         for effect in self.contexts[usize::from(at)].take_effects() {
             match effect {
-                Effect::Send { to, message, .. } => self.flying.extend(to.iter().map(|to| (at, to.0, message.clone()))),
-                Effect::Solicit { message, .. } => self.flying.extend((0..VOTERS).map(|to| (at, to, message.clone()))),
+                Effect::Send { to, message, .. } => self.in_flight.extend(to.iter().map(|to| (at, to.0, message.clone()))),
+                Effect::Solicit { message, .. } => self.in_flight.extend((0..VOTERS).map(|to| (at, to, message.clone()))),
                 Effect::Decide { run, value, order } => {
                     let before = self.decided.insert(run.first, (value.clone(), order.clone()));
                     assert!(before.is_none_or(|before| before == (value, order)), "{} is decided differently", run.first);
@@ -77,50 +77,51 @@ impl Group {
         }
     }
 
-    /// Delivers what passes, and what follows, until nothing that passes is in flight; the rest is lost.
-    fn deliver(&mut self, passes: impl Fn(u8, u8, &Message) -> bool) {
-        while !self.flying.is_empty() {
-            let (from, to, message) = self.flying.remove(0);
-            if from == to || passes(from, to, &message) {
+    /// Delivers the messages that pass `filter`, including those sent in response, and drops the rest.
+    fn deliver(&mut self, filter: impl Fn(u8, u8, &Message) -> bool) {
+        while !self.in_flight.is_empty() {
+            let (from, to, message) = self.in_flight.remove(0);
+            if from == to || filter(from, to, &message) {
                 self.step(to, Input::Receive { from: ReplicaId(from), message });
             }
         }
     }
 
-    /// A command on one key, proposed at `at` and noted by `by`; every answer is lost if `silent`.
-    fn propose(&mut self, at: u8, by: &[u8], silent: bool) -> Instance {
+    /// Proposes a command on one key at `at`, which `acceptors` pre-accept. All replies are lost if `drop_replies` is set.
+    fn propose(&mut self, at: u8, acceptors: &[u8], drop_replies: bool) -> Instance {
         let id = BatchId { origin: ReplicaId(at), boot: BootCount(1), number: 0 };
         let footprint = Footprint::write(Bytes::from_static(b"k"));
         self.step(at, Input::Submit(Value::Batch(Batch { id, logged_ms: 0, footprint, commands: Bytes::new() })));
         self.deliver(|from, to, message| match message {
-            Message::PreAccept { .. } => by.contains(&to),
-            Message::PreAccepted { .. } => by.contains(&from) && !silent,
+            Message::PreAccept { .. } => acceptors.contains(&to),
+            Message::PreAcceptOk { .. } => acceptors.contains(&from) && !drop_replies,
             _ => false,
         });
         Instance { lane: LaneId(at), number: 0 }
     }
 
-    /// Lets `at` recover `instance`, while only the voters in `with` hear and answer it.
-    fn recover(&mut self, at: u8, instance: Instance, with: &[u8]) {
+    /// Lets `at` recover `instance`, exchanging messages only with `participants`.
+    fn recover(&mut self, at: u8, instance: Instance, participants: &[u8]) {
         self.step(at, Input::Peer(ReplicaId(instance.lane.0), Health::Down));
         for _ in 0..200 {
             self.step(at, Input::Expired(Timer::Tick));
-            let about = |message: &Message| matches!(message, Message::Recover { instance: taken_up, .. } if *taken_up == instance);
-            if self.flying.iter().any(|(_, _, message)| about(message)) {
+            let is_recover =
+                |message: &Message| matches!(message, Message::Recover { instance: recovering, .. } if *recovering == instance);
+            if self.in_flight.iter().any(|(_, _, message)| is_recover(message)) {
                 self.deliver(|from, to, message| {
                     let other = if from == at { to } else { from };
-                    with.contains(&other)
-                        && (about(message)
-                            || matches!(message, Message::Recovered { .. } | Message::Validate { .. } | Message::Validated { .. }))
+                    participants.contains(&other)
+                        && (is_recover(message)
+                            || matches!(message, Message::RecoverOk { .. } | Message::Validate { .. } | Message::ValidateOk { .. }))
                 });
                 return;
             }
-            self.flying.clear();
+            self.in_flight.clear();
         }
-        panic!("a coordinator that is gone is recovered from");
+        panic!("a failed coordinator must trigger recovery");
     }
 
-    /// Everyone who lives goes on, with every link up, until these are decided.
+    /// Runs all live replicas, with every link up, until `instances` are decided.
     fn settle(&mut self, instances: &[Instance]) {
         for _ in 0..1000 {
             (0..VOTERS).for_each(|at| self.step(at, Input::Expired(Timer::Tick)));
@@ -138,7 +139,7 @@ impl Group {
 }
 
 #[test]
-fn quorum_sizes_are_those_of_the_paper() {
+fn quorum_sizes_match_the_paper() {
     let sizes = |voters: usize| {
         let quorums = EPaxos::quorums(ReplicaSet::first(voters));
         (quorums.size(Phase::Accept), quorums.size(Phase::Fast))
@@ -157,7 +158,7 @@ fn fast_commit_survives_its_coordinator_and_one_more_voter() {
     let mut group = Group::new();
     let instance = group.propose(0, &[1, 2], false);
     assert!(group.notes.contains(&"fast path"));
-    let decided = group.decided.remove(&instance).expect("decided where it was proposed");
+    let decided = group.decided.remove(&instance).expect("decided at its proposer");
     group.crash(0);
     group.crash(1);
     group.settle(&[instance]);
@@ -166,20 +167,20 @@ fn fast_commit_survives_its_coordinator_and_one_more_voter() {
 }
 
 #[test]
-fn recovery_ends_in_a_noop_beside_a_decided_conflict() {
+fn recovery_decides_noop_if_conflicting_command_is_decided() {
     let mut group = Group::new();
     let lost = group.propose(0, &[2], true);
     let decided = group.propose(1, &[3, 4], false);
     assert!(!group.is_noop(decided));
     group.step(1, Input::Expired(Timer::Tick));
-    // Those who noted it learn of it, whoever had noted the other does not.
+    // Only the replicas that pre-accepted this command learn of its commit; the one that pre-accepted the other does not.
     let (value, deps) = group.decided[&decided].clone();
     for to in [3, 4] {
-        let chosen = concur_decision::epaxos::Chosen::Command(value.clone());
-        let message = Message::Commit { instance: decided, chosen, deps: deps.clone() };
+        let payload = concur_decision::epaxos::Payload::Command(value.clone());
+        let message = Message::Commit { instance: decided, payload, deps: deps.clone() };
         group.step(to, Input::Receive { from: ReplicaId(1), message });
     }
-    group.flying.clear();
+    group.in_flight.clear();
     group.crash(0);
     group.crash(1);
     group.settle(&[lost]);
@@ -187,7 +188,7 @@ fn recovery_ends_in_a_noop_beside_a_decided_conflict() {
     assert!(group.is_noop(lost));
 }
 
-/// One that is in doubt is decided and lists the other, which is then decided too.
+/// The instance in doubt is decided with a dependency on the other, which is then decided too.
 #[test]
 fn recovery_waits_for_instances_in_doubt() {
     let mut group = Group::new();
@@ -199,7 +200,7 @@ fn recovery_waits_for_instances_in_doubt() {
     assert!(!group.decided.contains_key(&first));
     group.settle(&[first, second]);
     assert!(!group.is_noop(second));
-    assert!(group.is_noop(first) || group.decided[&second].1.lists(first) || group.decided[&first].1.lists(second));
+    assert!(group.is_noop(first) || group.decided[&second].1.includes(first) || group.decided[&first].1.includes(second));
 }
 
 #[test]
@@ -207,7 +208,7 @@ fn recoveries_that_wait_for_each_other_finish() {
     let mut group = Group::new();
     let first = group.propose(0, &[2], true);
     let second = group.propose(1, &[3], true);
-    // Each is taken up with the other's coordinator, which then dies.
+    // Each recovery includes the other instance's coordinator, which then crashes.
     group.recover(2, first, &[1, 3]);
     group.recover(3, second, &[0, 2]);
     assert_eq!(group.notes.iter().filter(|&&note| note == "recovery in doubt").count(), 2, "{:?}", group.notes);
@@ -226,26 +227,26 @@ fn write(key: &'static [u8], number: u64) -> Value {
     Value::Batch(Batch { id, logged_ms: 0, footprint: Footprint::write(Bytes::from_static(key)), commands: Bytes::new() })
 }
 
-/// The verdict of `at` on the first command of lane 1, on the key "k", with these dependencies in lane 0.
+/// The verdict of `at` on the first command of lane 1, which writes the key "k" and depends on lane 0 up to `below`.
 fn verdict(group: &mut Group, at: u8, below: u64) -> Option<Verdict> {
-    group.flying.clear();
-    let (first, initial) = (instance(1, 0), Deps(vec![below, 0, 0, 0, 0]));
+    group.in_flight.clear();
+    let (first, initial_deps) = (instance(1, 0), Deps(vec![below, 0, 0, 0, 0]));
     let ballot = concur_decision::epaxos::Ballot { round: 1, owner: ReplicaId(2) };
     group.step(at, Input::Receive { from: ReplicaId(2), message: Message::Recover { instance: first, ballot } });
-    let message = Message::Validate { instance: first, ballot, value: write(b"k", 99), initial };
+    let message = Message::Validate { instance: first, ballot, value: write(b"k", 99), initial_deps };
     group.step(at, Input::Receive { from: ReplicaId(2), message });
-    group.flying.iter().find_map(|(_, _, message)| match message {
-        Message::Validated { verdict, .. } => Some(verdict.clone()),
+    group.in_flight.iter().find_map(|(_, _, message)| match message {
+        Message::ValidateOk { verdict, .. } => Some(verdict.clone()),
         _ => None,
     })
 }
 
-/// Replica 4 with four commands of lane 0, decided and applied there: on "k", "k", "k" and "other".
-fn after_four() -> Group {
+/// A group in which replica 4 has decided and applied four commands of lane 0, on the keys "k", "k", "k" and "other".
+fn group_with_four_commands() -> Group {
     let mut group = Group::new();
     for number in 0..4 {
-        let chosen = concur_decision::epaxos::Chosen::Command(write(if number == 3 { b"other" } else { b"k" }, number));
-        let message = Message::Commit { instance: instance(0, number), chosen, deps: Deps(vec![number, 0, 0, 0, 0]) };
+        let payload = concur_decision::epaxos::Payload::Command(write(if number == 3 { b"other" } else { b"k" }, number));
+        let message = Message::Commit { instance: instance(0, number), payload, deps: Deps(vec![number, 0, 0, 0, 0]) };
         group.step(4, Input::Receive { from: ReplicaId(0), message });
     }
     let lane = Lane { below: 4, beyond: RangeSet::new() };
@@ -258,57 +259,59 @@ fn retained(group: &Group, at: u8) -> u64 {
 }
 
 #[test]
-fn verdict_examines_evicted_instances_that_are_kept() {
-    for (below, expected) in [(0, Verdict::Impossible), (2, Verdict::Impossible), (3, Verdict::Possible { doubts: vec![] })] {
-        let mut group = after_four();
+fn verdict_examines_retained_evicted_instances() {
+    for (below, expected) in [(0, Verdict::Impossible), (2, Verdict::Impossible), (3, Verdict::Possible { suspects: vec![] })] {
+        let mut group = group_with_four_commands();
         (0..VOTERS - 1).for_each(|peer| group.step(4, Input::Peer(ReplicaId(peer), Health::Down)));
         group.step(4, Input::Expired(Timer::Tick));
-        assert_eq!(retained(&group, 4), 4, "nobody has pledged to list anything");
-        assert_eq!(verdict(&mut group, 4, below), Some(expected), "a list below {below}");
+        assert_eq!(retained(&group, 4), 4, "no replica has pledged yet");
+        assert_eq!(verdict(&mut group, 4, below), Some(expected), "dependencies below {below}");
     }
 }
 
 #[test]
 fn truncation_waits_for_the_pledges_of_a_slow_quorum() {
     use concur_decision::epaxos::Pledge;
-    let mut group = after_four();
+    let mut group = group_with_four_commands();
     (0..VOTERS - 1).for_each(|peer| group.step(4, Input::Peer(ReplicaId(peer), Health::Down)));
-    let pledged = |group: &mut Group, from: u8, noted: u64| {
-        let pledge = Pledge { bounds: vec![4, 0, 0, 0, 0], noted: vec![4, noted, 0, 0, 0] };
-        group.step(4, Input::Receive { from: ReplicaId(from), message: Message::Pledged { pledge } });
+    let pledged = |group: &mut Group, from: u8, pre_accepted: u64| {
+        let pledge = Pledge { bounds: vec![4, 0, 0, 0, 0], pre_accepted_below: vec![4, pre_accepted, 0, 0, 0] };
+        group.step(4, Input::Receive { from: ReplicaId(from), message: Message::Pledge { pledge } });
         (0..VOTERS - 1).for_each(|peer| group.step(4, Input::Peer(ReplicaId(peer), Health::Down)));
         group.step(4, Input::Expired(Timer::Tick));
         retained(group, 4)
     };
     assert_eq!(pledged(&mut group, 0, 0), 4);
     assert_eq!(pledged(&mut group, 4, 0), 4);
-    // Who pledges now and had noted something before may have noted it with nothing to add, unless it is decided.
+    // A replica that pre-accepted an instance before its pledge may have added no dependencies to it, so its pledge counts only once that
+    // instance is decided.
     assert_eq!(pledged(&mut group, 1, 1), 4);
     assert_eq!(pledged(&mut group, 3, 0), 0);
-    // What lists less has a slow quorum against it; what lists as much has nothing against it that could be forgotten.
+    // A command with fewer dependencies is ruled out by a slow quorum. One with at least as many conflicts with nothing that could be
+    // truncated.
     assert_eq!(verdict(&mut group, 4, 3), Some(Verdict::Impossible));
-    let mut again = Group::new();
+    let mut restarted = Group::new();
     let records = group.cores[4].as_ref().expect("lives").checkpoint();
-    again.start(4, records);
-    assert_eq!(verdict(&mut again, 4, 4), None, "the dependencies of a command do not change");
-    assert_eq!(verdict(&mut again, 4, 3), Some(Verdict::Impossible));
+    restarted.start(4, records);
+    assert_eq!(verdict(&mut restarted, 4, 4), None, "the dependencies of a command do not change");
+    assert_eq!(verdict(&mut restarted, 4, 3), Some(Verdict::Impossible));
 }
 
-/// A snapshot tells that instances are decided, but not what they decided, so a replica that voted on them must still answer recoveries.
+/// A snapshot shows that instances are decided, but not their values, so a replica that voted on them must still respond to recoveries.
 #[test]
 fn votes_under_an_installed_snapshot_still_count() {
     let mut group = Group::new();
-    let noted = group.propose(0, &[4], true);
+    let pre_accepted = group.propose(0, &[4], true);
     let lane = Lane { below: 1, beyond: RangeSet::new() };
     let frontier = Frontier { epoch: Epoch(1), lanes: vec![lane] };
     group.step(4, Input::Installed(Mark { frontier, orders: Vec::new() }));
-    group.flying.clear();
+    group.in_flight.clear();
     let ballot = concur_decision::epaxos::Ballot { round: 1, owner: ReplicaId(2) };
-    group.step(4, Input::Receive { from: ReplicaId(2), message: Message::Recover { instance: noted, ballot } });
-    let remembers = |message: &Message| {
-        matches!(message, Message::Recovered { report: concur_decision::epaxos::Report::PreAccepted { equal: true, .. }, .. })
+    group.step(4, Input::Receive { from: ReplicaId(2), message: Message::Recover { instance: pre_accepted, ballot } });
+    let reports_pre_accept = |message: &Message| {
+        matches!(message, Message::RecoverOk { report: concur_decision::epaxos::RecoveryReport::PreAccepted { unchanged: true, .. }, .. })
     };
-    assert!(group.flying.iter().any(|(_, _, message)| remembers(message)), "{:?}", group.flying);
-    // And what it noted speaks against what does not list it, as long as it is not known to be nothing.
-    assert_eq!(verdict(&mut group, 4, 0), Some(Verdict::Possible { doubts: vec![noted] }));
+    assert!(group.in_flight.iter().any(|(_, _, message)| reports_pre_accept(message)), "{:?}", group.in_flight);
+    // The pre-accepted instance also casts doubt on commands that do not depend on it, unless it is known to be a no-op.
+    assert_eq!(verdict(&mut group, 4, 0), Some(Verdict::Possible { suspects: vec![pre_accepted] }));
 }

@@ -1,10 +1,10 @@
-//! A small world for EPaxos's cores: virtual time; links that delay, lose and duplicate; partitions; slow disks; crashes that keep any
-//! prefix of what was not durable; clients that write and read; execution by the graph; and periodic snapshots.
+//! A small world for EPaxos cores, with virtual time; links that delay, lose and duplicate messages; partitions; slow disks; crashes that
+//! keep any prefix of the unsynced records; clients that write and read; execution by dependency graph; and periodic snapshots.
 //!
-//! The world checks that nothing is decided differently, that conflicting commands are applied in one order, and that a read finds every
-//! write acknowledged before it began. The simulator has encoded bytes, the real log and more faults; this world has typed values.
+//! The world checks that no instance is decided differently, that conflicting commands are applied in the same order, and that a read sees
+//! every write acknowledged before it began. The simulator uses encoded bytes, the real log and more faults; this world uses typed values.
 
-use super::graph::Graph;
+use super::graph::DependencyGraph;
 use bytes::Bytes;
 use concur_core::*;
 use concur_decision::epaxos::{Deps, EPaxos, Message, Record, Timer};
@@ -20,13 +20,13 @@ pub(crate) struct Setup {
     pub(crate) voters: usize,
     pub(crate) seed: u64,
     pub(crate) clients: usize,
-    /// Keys that clients choose from; without any, every command conflicts with all others.
+    /// The number of keys that clients choose from. If 0, every command conflicts with all others.
     pub(crate) keys: u64,
-    /// How many writes each client makes after the faults.
+    /// The number of writes that each client makes after the faults end.
     pub(crate) writes: u64,
     pub(crate) retained_bytes_max: usize,
-    /// For how long there are faults.
-    pub(crate) faults: Duration,
+    /// How long faults are injected.
+    pub(crate) fault_duration: Duration,
 }
 
 pub(crate) struct World {
@@ -37,8 +37,8 @@ pub(crate) struct World {
     sequence: u64,
     nodes: Vec<Node>,
     clients: Vec<Client>,
-    /// Links that are down, one way.
-    cut: BTreeSet<(usize, usize)>,
+    /// The directed links that are down.
+    cut_links: BTreeSet<(usize, usize)>,
     faulty: bool,
     decided: BTreeMap<Instance, (Value, Deps)>,
     /// For each key, the order in which conflicting batches must be applied: that of the first replica to apply them.
@@ -56,18 +56,18 @@ struct Node {
     timers: BTreeMap<Timer, Time>,
     disk: ModelDisk<Record, Message>,
     syncing: bool,
-    graph: Graph,
+    graph: DependencyGraph,
     state: State,
     saved: (Frontier, State),
     reads: BTreeMap<u64, (Frontier, Option<u64>, BTreeSet<BatchId>)>,
-    asked: BTreeMap<u64, (Option<u64>, BTreeSet<BatchId>)>,
+    pending_reads: BTreeMap<u64, (Option<u64>, BTreeSet<BatchId>)>,
 }
 
 /// The applied batches of each key, in order.
 #[derive(Debug, Clone, Default)]
 struct State {
     logs: BTreeMap<Option<u64>, Vec<BatchId>>,
-    ran: BTreeSet<BatchId>,
+    applied: BTreeSet<BatchId>,
 }
 
 struct Client {
@@ -76,7 +76,7 @@ struct Client {
     key: Option<u64>,
     waiting: Option<Value>,
     done: u64,
-    turn: u64,
+    generation: u64,
 }
 
 enum Event {
@@ -96,7 +96,7 @@ enum Event {
         due: Time,
         run: u64,
     },
-    /// A client goes on, or asks again, unless something happened to it since.
+    /// A client continues or retries, unless its generation has changed since.
     Client(usize, u64),
     Read(usize),
     Save(usize),
@@ -110,7 +110,7 @@ impl World {
         let mut rng = Rng::new(setup.seed);
         let nodes = (0..setup.voters).map(|id| Node::new(id, &setup, rng.fork())).collect();
         let clients = (0..setup.clients)
-            .map(|client| Client { node: client % setup.voters, number: client as u64, key: None, waiting: None, done: 0, turn: 0 })
+            .map(|client| Client { node: client % setup.voters, number: client as u64, key: None, waiting: None, done: 0, generation: 0 })
             .collect();
         let mut world = Self {
             rng,
@@ -119,8 +119,8 @@ impl World {
             sequence: 0,
             nodes,
             clients,
-            cut: BTreeSet::new(),
-            faulty: setup.faults > Duration::ZERO,
+            cut_links: BTreeSet::new(),
+            faulty: setup.fault_duration > Duration::ZERO,
             decided: BTreeMap::new(),
             history: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
@@ -131,39 +131,39 @@ impl World {
         };
         for node in 0..world.setup.voters {
             world.restart(node);
-            world.after(Duration::from_millis(30 + node as u64), Event::Save(node));
-            world.after(Duration::from_millis(5 + node as u64), Event::Read(node));
+            world.schedule(Duration::from_millis(30 + node as u64), Event::Save(node));
+            world.schedule(Duration::from_millis(5 + node as u64), Event::Read(node));
         }
         for client in 0..world.clients.len() {
-            world.call(client, Duration::from_millis(1));
+            world.schedule_client(client, Duration::from_millis(1));
         }
         if world.faulty {
-            world.after(Duration::from_millis(10), Event::Fault);
-            world.after(world.setup.faults, Event::Heal);
+            world.schedule(Duration::from_millis(10), Event::Fault);
+            world.schedule(world.setup.fault_duration, Event::Heal);
         }
         world
     }
 
-    /// Runs until every client has made its writes after the faults, and everyone has applied everything; panics if that takes longer than
+    /// Runs until every client has made its writes after the faults and every replica has applied them. Panics if that takes longer than
     /// `limit`.
     pub(crate) fn run(&mut self, limit: Duration) -> Duration {
         while let Some((&(at, sequence), _)) = self.events.first_key_value() {
-            let event = self.events.remove(&(at, sequence)).expect("looked at");
+            let event = self.events.remove(&(at, sequence)).expect("the key was just read");
             self.now = at;
-            self.happen(event);
-            if !self.faulty && self.settled() {
+            self.handle_event(event);
+            if !self.faulty && self.is_settled() {
                 return at.since(Time(0));
             }
             assert!(at.since(Time(0)) < limit, "seed {}: stuck\n{}", self.setup.seed, self.describe());
         }
-        panic!("seed {}: nothing happens any more\n{}", self.setup.seed, self.describe());
+        panic!("seed {}: no events are left\n{}", self.setup.seed, self.describe());
     }
 
-    fn settled(&self) -> bool {
+    fn is_settled(&self) -> bool {
         let idle = self.clients.iter().all(|client| client.done >= self.setup.writes);
         idle && self.nodes.iter().all(|node| {
             let decided = self.decided.keys().all(|&instance| node.graph.frontier().contains(instance));
-            node.core.is_some() && node.asked.is_empty() && node.reads.is_empty() && decided && node.graph.waiting() == 0
+            node.core.is_some() && node.pending_reads.is_empty() && node.reads.is_empty() && decided && node.graph.waiting() == 0
         })
     }
 
@@ -177,16 +177,16 @@ impl World {
         out + &format!("clients {:?}", self.clients.iter().map(|client| client.done).collect::<Vec<_>>())
     }
 
-    fn after(&mut self, after: Duration, event: Event) {
+    fn schedule(&mut self, after: Duration, event: Event) {
         self.sequence += 1;
         self.events.insert((self.now + after, self.sequence), event);
     }
 
-    fn micros(&mut self, low: u64, high: u64) -> Duration {
+    fn random_micros(&mut self, low: u64, high: u64) -> Duration {
         Duration::from_micros(self.rng.between(low, high))
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Deliver { from, to, message, run } => {
                 let own = from == to;
@@ -202,8 +202,8 @@ impl World {
                 }
             }
             Event::Client(client, turn) => {
-                if self.clients[client].turn == turn {
-                    self.client(client);
+                if self.clients[client].generation == turn {
+                    self.run_client(client);
                 }
             }
             Event::Read(node) => self.read(node),
@@ -212,7 +212,7 @@ impl World {
             Event::Fault => self.fault(),
             Event::Heal => {
                 self.faulty = false;
-                self.cut.clear();
+                self.cut_links.clear();
                 self.clients.iter_mut().for_each(|client| client.done = 0);
                 for node in 0..self.nodes.len() {
                     if self.nodes[node].core.is_none() {
@@ -228,15 +228,15 @@ impl World {
         node.cx.now = self.now;
         let Some(core) = &mut node.core else { return };
         core.step(input, &mut node.cx);
-        self.perform(at);
+        self.perform_effects(at);
     }
 
-    fn perform(&mut self, at: usize) {
+    fn perform_effects(&mut self, at: usize) {
         let mut decided = false;
         for effect in self.nodes[at].cx.take_effects() {
             match effect {
                 Effect::Persist(record) => {
-                    // As it is written, so it is read.
+                    // Round-trip the record through its encoding.
                     self.nodes[at].disk.persist(Record::from_bytes(&record.to_bytes()).expect("readable"));
                     self.begin_sync(at);
                 }
@@ -248,7 +248,7 @@ impl World {
                 Effect::Arm { timer, due } => {
                     self.nodes[at].timers.insert(timer, due);
                     let run = self.nodes[at].run;
-                    self.after(due.since(self.now), Event::Timer { node: at, timer, due, run });
+                    self.schedule(due.since(self.now), Event::Timer { node: at, timer, due, run });
                 }
                 Effect::Disarm { timer } => drop(self.nodes[at].timers.remove(&timer)),
                 Effect::Decide { run, value, order } => {
@@ -256,23 +256,23 @@ impl World {
                     decided = true;
                 }
                 Effect::ReadAt { id, frontier } => {
-                    if let Some((key, seen)) = self.nodes[at].asked.remove(&id.number) {
+                    if let Some((key, seen)) = self.nodes[at].pending_reads.remove(&id.number) {
                         self.nodes[at].reads.insert(id.number, (frontier, key, seen));
                     }
                 }
-                Effect::RefuseRead { id, .. } => drop(self.nodes[at].asked.remove(&id.number)),
+                Effect::RefuseRead { id, .. } => drop(self.nodes[at].pending_reads.remove(&id.number)),
                 Effect::Refuse { id, .. } => {
                     let client = self.clients.iter().position(|client| client.waiting.as_ref().and_then(Value::id) == Some(id));
                     if let Some(client) = client {
-                        let after = self.micros(500, 20_000);
-                        self.call(client, after);
+                        let after = self.random_micros(500, 20_000);
+                        self.schedule_client(client, after);
                     }
                 }
                 Effect::Fetch { from, frontier } => self.fetch(at, usize::from(from.0), &frontier),
                 Effect::Note { name, .. } => *self.notes.entry(name).or_default() += 1,
             }
         }
-        self.release(at);
+        self.release_messages(at);
         self.execute(at);
         if decided && self.nodes[at].core.is_some() {
             let wanted: Vec<Instance> = self.nodes[at].graph.wanted().collect();
@@ -282,8 +282,8 @@ impl World {
 
     fn begin_sync(&mut self, at: usize) {
         if !std::mem::replace(&mut self.nodes[at].syncing, true) {
-            let (after, run) = (self.micros(100, 3_000), self.nodes[at].run);
-            self.after(after, Event::Sync { node: at, run });
+            let (after, run) = (self.random_micros(100, 3_000), self.nodes[at].run);
+            self.schedule(after, Event::Sync { node: at, run });
         }
     }
 
@@ -294,38 +294,38 @@ impl World {
         }
         node.syncing = false;
         node.disk.sync();
-        self.release(at);
+        self.release_messages(at);
     }
 
-    fn release(&mut self, from: usize) {
-        for (to, message) in self.nodes[from].disk.leaving() {
-            to.iter().for_each(|to| self.launch(from, usize::from(to.0), message.clone()));
+    fn release_messages(&mut self, from: usize) {
+        for (to, message) in self.nodes[from].disk.take_sendable() {
+            to.iter().for_each(|to| self.transmit(from, usize::from(to.0), message.clone()));
         }
     }
 
-    fn launch(&mut self, from: usize, to: usize, message: Message) {
+    fn transmit(&mut self, from: usize, to: usize, message: Message) {
         let run = self.nodes[to].run;
         if from == to {
-            return self.after(Duration::ZERO, Event::Deliver { from, to, message, run });
+            return self.schedule(Duration::ZERO, Event::Deliver { from, to, message, run });
         }
-        if self.cut.contains(&(from, to)) || (self.faulty && self.rng.chance(30_000)) {
+        if self.cut_links.contains(&(from, to)) || (self.faulty && self.rng.chance(30_000)) {
             return;
         }
         let message = Message::from_bytes(&message.to_bytes()).expect("readable");
         let slow = self.faulty && self.rng.chance(20_000);
-        let mut after = if slow { self.micros(5_000, 400_000) } else { self.micros(500, 4_000) };
+        let mut after = if slow { self.random_micros(5_000, 400_000) } else { self.random_micros(500, 4_000) };
         if self.faulty && self.rng.chance(20_000) {
-            self.after(after, Event::Deliver { from, to, message: message.clone(), run });
-            after = self.micros(500, 100_000);
+            self.schedule(after, Event::Deliver { from, to, message: message.clone(), run });
+            after = self.random_micros(500, 100_000);
         }
-        self.after(after, Event::Deliver { from, to, message, run });
+        self.schedule(after, Event::Deliver { from, to, message, run });
     }
 
     fn decide(&mut self, at: usize, instance: Instance, value: Value, deps: Deps) {
         if let Some((theirs, their_deps)) = self.decided.get(&instance) {
             assert!(*theirs == value && *their_deps == deps, "seed {}: {instance} is decided differently", self.setup.seed);
         }
-        self.nodes[at].graph.decided(instance, value.clone(), deps.0.clone());
+        self.nodes[at].graph.add_decision(instance, value.clone(), deps.0.clone());
         self.decided.insert(instance, (value, deps));
     }
 
@@ -334,16 +334,20 @@ impl World {
         while let Some((_, value)) = self.nodes[at].graph.next() {
             component += 1;
             self.component_max = self.component_max.max(component);
-            if self.nodes[at].graph.between_components() {
+            if self.nodes[at].graph.is_between_components() {
                 component = 0;
             }
-            let id = value.id().expect("no-ops are not handed out");
+            let id = value.id().expect("the graph does not return no-ops");
             let node = &mut self.nodes[at];
-            if node.state.ran.insert(id) {
+            if node.state.applied.insert(id) {
                 let key = key_of(&value);
                 let log = node.state.logs.entry(key).or_default();
                 let history = self.history.entry(key).or_default();
-                assert!(log.len() >= history.len() || history[log.len()] == id, "seed {}: {at} runs {id:?} out of order", self.setup.seed);
+                assert!(
+                    log.len() >= history.len() || history[log.len()] == id,
+                    "seed {}: {at} applies {id:?} out of order",
+                    self.setup.seed
+                );
                 log.push(id);
                 if log.len() > history.len() {
                     history.push(id);
@@ -351,27 +355,27 @@ impl World {
             }
             self.acknowledge(at, id);
         }
-        self.serve(at);
+        self.serve_reads(at);
     }
 
     fn acknowledge(&mut self, at: usize, id: BatchId) {
-        let waits = |client: &Client| client.node == at && client.waiting.as_ref().and_then(Value::id) == Some(id);
-        if let Some(client) = self.clients.iter().position(waits) {
+        let is_waiting = |client: &Client| client.node == at && client.waiting.as_ref().and_then(Value::id) == Some(id);
+        if let Some(client) = self.clients.iter().position(is_waiting) {
             self.acknowledged.entry(self.clients[client].key).or_default().insert(id);
             self.clients[client].waiting = None;
             self.clients[client].done += 1;
-            let after = self.micros(10, 200);
-            self.call(client, after);
+            let after = self.random_micros(10, 200);
+            self.schedule_client(client, after);
         }
     }
 
-    /// Has a client go on in a while; what it was to do otherwise it does not do.
-    fn call(&mut self, client: usize, after: Duration) {
-        self.clients[client].turn += 1;
-        self.after(after, Event::Client(client, self.clients[client].turn));
+    /// Schedules a client's next action, and cancels any that was scheduled earlier.
+    fn schedule_client(&mut self, client: usize, after: Duration) {
+        self.clients[client].generation += 1;
+        self.schedule(after, Event::Client(client, self.clients[client].generation));
     }
 
-    fn client(&mut self, client: usize) {
+    fn run_client(&mut self, client: usize) {
         let state = &mut self.clients[client];
         if state.waiting.is_none() {
             if !self.faulty && state.done >= self.setup.writes {
@@ -385,47 +389,47 @@ impl World {
             state.waiting = Some(Value::Batch(Batch { id, logged_ms: 0, footprint, commands: Bytes::from_static(&[7; 100]) }));
         }
         let (at, value) = (state.node, state.waiting.clone().expect("set above"));
-        if self.nodes[at].state.ran.contains(&value.id().expect("a batch")) {
+        if self.nodes[at].state.applied.contains(&value.id().expect("a batch")) {
             return self.acknowledge(at, value.id().expect("a batch"));
         }
-        // A client whose replica crashed, or installed state, asks again.
-        self.call(client, Duration::from_millis(700));
+        // Schedule a retry, in case the client's replica crashes or installs a snapshot.
+        self.schedule_client(client, Duration::from_millis(700));
         self.step(at, Input::Submit(value));
     }
 
     fn read(&mut self, at: usize) {
-        let after = self.micros(20_000, 60_000);
-        self.after(after, Event::Read(at));
-        if self.nodes[at].core.is_none() || self.settled() {
+        let after = self.random_micros(20_000, 60_000);
+        self.schedule(after, Event::Read(at));
+        if self.nodes[at].core.is_none() || self.is_settled() {
             return;
         }
         let key = (self.setup.keys > 0).then(|| self.rng.below(self.setup.keys));
         let seen = self.acknowledged.get(&key).cloned().unwrap_or_default();
         self.sequence += 1;
         let number = self.sequence;
-        self.nodes[at].asked.insert(number, (key, seen));
+        self.nodes[at].pending_reads.insert(number, (key, seen));
         let footprint = key.map_or(Footprint::Everything, |key| Footprint::read(Bytes::from(key.to_be_bytes().to_vec())));
         let id = ReadId { boot: BootCount(self.nodes[at].run), number };
         self.step(at, Input::Read { id, footprint });
     }
 
-    fn serve(&mut self, at: usize) {
+    fn serve_reads(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let state = &node.state;
         let seed = self.setup.seed;
         node.reads.retain(|_, (frontier, _, seen)| {
-            let ripe = node.graph.frontier().covers(frontier);
-            assert!(!ripe || seen.is_subset(&state.ran), "seed {seed}: {at} reads and misses what was acknowledged before");
-            !ripe
+            let is_ready = node.graph.frontier().covers(frontier);
+            assert!(!is_ready || seen.is_subset(&state.applied), "seed {seed}: a read at {at} misses an acknowledged write");
+            !is_ready
         });
     }
 
     /// Saves the applied state, as an engine would, and sometimes makes a checkpoint of the log.
     fn save(&mut self, at: usize) {
-        let after = self.micros(20_000, 80_000);
-        self.after(after, Event::Save(at));
+        let after = self.random_micros(20_000, 80_000);
+        self.schedule(after, Event::Save(at));
         let node = &mut self.nodes[at];
-        if node.core.is_none() || !node.graph.between_components() {
+        if node.core.is_none() || !node.graph.is_between_components() {
             return;
         }
         node.saved = (node.graph.frontier().clone(), node.state.clone());
@@ -442,8 +446,8 @@ impl World {
     fn fetch(&mut self, at: usize, from: usize, frontier: &Frontier) {
         let source = &self.nodes[from];
         let (theirs, state) = (source.graph.frontier().clone(), source.state.clone());
-        let fits = theirs.covers(frontier) && theirs.covers(self.nodes[at].graph.frontier());
-        if source.core.is_none() || !fits || self.cut.contains(&(from, at)) || !source.graph.between_components() {
+        let is_usable = theirs.covers(frontier) && theirs.covers(self.nodes[at].graph.frontier());
+        if source.core.is_none() || !is_usable || self.cut_links.contains(&(from, at)) || !source.graph.is_between_components() {
             return;
         }
         self.installs += 1;
@@ -458,22 +462,22 @@ impl World {
         if !self.faulty {
             return;
         }
-        let after = self.micros(5_000, 150_000);
-        self.after(after, Event::Fault);
+        let after = self.random_micros(5_000, 150_000);
+        self.schedule(after, Event::Fault);
         let at = self.rng.below(self.nodes.len() as u64) as usize;
         match self.rng.below(8) {
             0 | 1 if self.nodes[at].core.is_some() => self.crash(at),
             2 => {
                 for other in 0..self.nodes.len() {
-                    self.cut.insert((at, other));
-                    self.cut.insert((other, at));
+                    self.cut_links.insert((at, other));
+                    self.cut_links.insert((other, at));
                 }
             }
             3 => {
                 let other = self.rng.below(self.nodes.len() as u64) as usize;
-                self.cut.insert((at, other));
+                self.cut_links.insert((at, other));
             }
-            4 | 5 => self.cut.clear(),
+            4 | 5 => self.cut_links.clear(),
             6 => {
                 let other = self.rng.below(self.nodes.len() as u64) as usize;
                 let health = if self.rng.below(2) == 0 { Health::Down } else { Health::Up };
@@ -484,13 +488,13 @@ impl World {
     }
 
     fn crash(&mut self, at: usize) {
-        let kept = self.rng.below(self.nodes[at].disk.unsynced.len() as u64 + 1) as usize;
+        let surviving_records = self.rng.below(self.nodes[at].disk.unsynced.len() as u64 + 1) as usize;
         let node = &mut self.nodes[at];
-        node.disk.crash(kept);
+        node.disk.crash(surviving_records);
         node.core = None;
         node.run += 1;
-        let after = self.micros(1_000, 400_000);
-        self.after(after, Event::Restart(at));
+        let after = self.random_micros(1_000, 400_000);
+        self.schedule(after, Event::Restart(at));
     }
 
     fn restart(&mut self, at: usize) {
@@ -503,21 +507,21 @@ impl World {
         let node = &mut self.nodes[at];
         (node.run, node.disk, node.saved) = (run, old.disk, old.saved);
         node.state = node.saved.1.clone();
-        node.graph = Graph::new(node.saved.0.clone());
+        node.graph = DependencyGraph::new(node.saved.0.clone());
         node.cx.now = self.now;
         let mark = Mark { frontier: node.saved.0.clone(), orders: Vec::new() };
         let boot = Boot { records: node.disk.durable.clone(), mark, first: None, fresh: false, boot: BootCount(run) };
         let seed = self.setup.seed;
         node.core = Some(EPaxos::recover(boot, &mut node.cx).unwrap_or_else(|corrupt| panic!("seed {seed}: {corrupt}")));
-        self.perform(at);
+        self.perform_effects(at);
         for client in 0..self.clients.len() {
             if self.clients[client].node == at && self.now > Time(0) {
-                self.call(client, Duration::from_millis(2));
+                self.schedule_client(client, Duration::from_millis(2));
             }
         }
     }
 
-    /// Everyone has applied the same batches in the same order, and nothing acknowledged is missing.
+    /// Checks that all replicas applied the same batches in the same order, and that no acknowledged write is missing.
     pub(crate) fn check_end(&self) {
         for node in &self.nodes {
             assert_eq!(node.state.logs, self.history, "seed {}", self.setup.seed);
@@ -549,11 +553,11 @@ impl Node {
             timers: BTreeMap::new(),
             disk: ModelDisk::new(Vec::new()),
             syncing: false,
-            graph: Graph::new(start.clone()),
+            graph: DependencyGraph::new(start.clone()),
             state: State::default(),
             saved: (start, State::default()),
             reads: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            pending_reads: BTreeMap::new(),
         }
     }
 }

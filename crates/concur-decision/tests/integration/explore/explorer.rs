@@ -1,22 +1,22 @@
-//! Exhaustive search over the schedules of a small cluster: a few voters and two or three commands; messages in any order or lost; timers
-//! at any time; crashes between any two effects; and restarts from the durable records.
+//! Exhaustive search over the schedules of a small cluster: a few voters and two or three commands; messages reordered or lost; timers at
+//! any time; crashes between any two effects; and restarts from the durable records.
 //!
-//! A state consists of the voters' cores, their durable records, the undelivered messages, and the decisions seen. Records are durable at
-//! the end of each step, unless the replica crashes within it. Then any prefix of them is durable, and the messages that waited only for
-//! that prefix may have left. A message that is never delivered counts as lost. A replica's messages to itself arrive at once, or in any
-//! order like the others. Time does not pass, and any armed timer may fire, a limited number of times. If a protocol reads the clock, each
-//! replica's clock shows when its last timer was due.
+//! A state consists of the voters' cores, their durable records, the undelivered messages, and the observed decisions. Records are durable
+//! at the end of each step, unless the replica crashes within it. In that case any prefix of them is durable, and the messages that waited
+//! only for that prefix may have been sent. A message that is never delivered counts as lost. A replica's messages to itself arrive either
+//! immediately or in any order, like the others. Time does not advance, and any armed timer may fire a limited number of times. If a
+//! protocol reads the clock, each replica's clock shows when its last timer was due.
 //!
-//! Every state is checked: nothing is decided differently, in value or order, by any replica in any run; of two decided commands that
-//! conflict in a graph at least one lists the other; and all assertions of the protocol hold.
+//! Every state is checked: no replica in any run decides differently, in value or order; of two conflicting decided commands in a graph, at
+//! least one depends on the other; and all of the protocol's assertions hold.
 //!
-//! The limits are chosen so that the search ends; if it is cut off, it says so. Random walks go further. Disks that drop records of one
-//! kind show that the search would find a mistake.
+//! The limits are chosen so that the search terminates, and a truncated search is reported. Random walks cover larger cases. Cases whose
+//! disks drop one kind of record confirm that the search detects bugs.
 
 use bytes::Bytes;
 use concur_core::{
-    Batch, BatchId, Boot, BootCount, Config, Context, Effect, Epoch, Footprint, GroupId, Input, Instance, Mark, Order, Protocol, ReplicaId,
-    ReplicaSet, Rng, Seal, Ticket, Time, Value,
+    Batch, BatchId, Boot, BootCount, Config, Context, Effect, Epoch, Footprint, GroupId, Input, Instance, Mark, Order, Protocol,
+    ReconfigEntry, ReplicaId, ReplicaSet, Rng, Ticket, Time, Value,
 };
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
@@ -26,32 +26,32 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What may happen, and how often.
+/// The events that may occur in a search, and their limits.
 #[derive(Debug)]
 pub(crate) struct Case<P: Protocol> {
     pub(crate) voters: usize,
-    /// What was proposed before, every message about it lost: rivals that one replica alone knows.
+    /// Rivals: values that were proposed earlier and whose messages were all lost, so that only their proposer knows them.
     pub(crate) rivals: Vec<(ReplicaId, Value)>,
-    /// Who is asked to propose what.
+    /// The values to submit, each with its proposer.
     pub(crate) submits: Vec<(ReplicaId, Value)>,
-    /// How many crashes in all.
+    /// The maximum total number of crashes.
     pub(crate) crashes: u8,
-    /// Who may crash.
-    pub(crate) fragile: ReplicaSet,
+    /// The replicas that may crash.
+    pub(crate) crashable: ReplicaSet,
     /// Pairs that cannot reach each other.
-    pub(crate) cut: Vec<(u8, u8)>,
-    /// How often timers fire at each replica; at those that are not listed, never.
+    pub(crate) cut_links: Vec<(u8, u8)>,
+    /// How many times timers may fire at each replica; never at unlisted replicas.
     pub(crate) timers: Vec<u8>,
-    /// Whether messages to oneself arrive at once.
+    /// Whether a replica's messages to itself arrive immediately.
     pub(crate) own_messages_first: bool,
-    /// Who leads at first, for protocols that have a leader.
-    pub(crate) first: Option<ReplicaId>,
-    /// Whether the protocol looks at the clock.
-    pub(crate) clocks: bool,
-    /// Messages that are left out of the search: they only spread what is decided.
-    pub(crate) irrelevant: fn(&P::Message) -> bool,
-    /// Records that the disks lose.
-    pub(crate) lost: fn(&P::Record) -> bool,
+    /// The initial leader, for protocols that have one.
+    pub(crate) first_leader: Option<ReplicaId>,
+    /// Whether the protocol reads the clock.
+    pub(crate) uses_clock: bool,
+    /// Selects the messages that the search omits because they only propagate decisions.
+    pub(crate) is_irrelevant: fn(&P::Message) -> bool,
+    /// Selects the records that the disks lose.
+    pub(crate) is_lost: fn(&P::Record) -> bool,
 }
 
 impl<P: Protocol> Default for Case<P> {
@@ -61,48 +61,48 @@ impl<P: Protocol> Default for Case<P> {
             rivals: Vec::new(),
             submits: Vec::new(),
             crashes: 0,
-            fragile: ReplicaSet(u64::MAX),
-            cut: Vec::new(),
+            crashable: ReplicaSet(u64::MAX),
+            cut_links: Vec::new(),
             timers: Vec::new(),
             own_messages_first: true,
-            first: None,
-            clocks: false,
-            irrelevant: |_| false,
-            lost: |_| false,
+            first_leader: None,
+            uses_clock: false,
+            is_irrelevant: |_| false,
+            is_lost: |_| false,
         }
     }
 }
 
 impl<P: Protocol> Case<P> {
-    /// Visits every state, or as many as the budget allows; true if that was all.
+    /// Visits as many states as the budget allows. Returns true if the search was complete.
     pub(crate) fn check(self, name: &str) -> bool {
-        self.check_within(name, budget())
+        self.check_within(name, state_budget())
     }
 
-    /// Visits every state, or so many.
+    /// Visits at most `states_max` states. Returns true if the search was complete.
     pub(crate) fn check_within(self, name: &str, states_max: usize) -> bool {
-        !self.search(name, states_max).cut_off
+        !self.search(name, states_max).is_truncated
     }
 
-    /// Visits every state, of which there are as many as `docs/exhaustive-search.md` says.
-    pub(crate) fn ends(self, protocol: &str, name: &str) {
+    /// Visits every state, and checks their number against `docs/exhaustive-search.md`.
+    pub(crate) fn check_exhaustively(self, protocol: &str, name: &str) {
         let states = self.search(&format!("{protocol}: {name}"), usize::MAX).visited.len();
         let row = format!("| {protocol} | {name} | {states} |");
-        let told = include_str!("../../../../../docs/exhaustive-search.md").lines().any(|line| line == row);
-        assert!(told, "docs/exhaustive-search.md should say: {row}");
+        let is_documented = include_str!("../../../../../docs/exhaustive-search.md").lines().any(|line| line == row);
+        assert!(is_documented, "docs/exhaustive-search.md should contain: {row}");
     }
 
     fn search(self, name: &str, states_max: usize) -> Explorer<P> {
         let mut explorer = Explorer::new(self, states_max);
         let start = explorer.start();
         explorer.explore(&start);
-        let end = if explorer.cut_off { "cut off" } else { "complete" };
+        let end = if explorer.is_truncated { "truncated" } else { "complete" };
         println!("{name}: {} states, {end}, {} commands seen decided", explorer.visited.len(), explorer.decided_commands);
         assert!(explorer.decided_commands > 0);
         explorer
     }
 
-    /// Follows so many schedules that are drawn at random.
+    /// Runs `walks` random schedules.
     pub(crate) fn walk(self, name: &str, walks: usize) {
         let mut explorer = Explorer::new(self, 0);
         let steps: usize = (0..walks).map(|seed| explorer.walk(seed as u64, 200)).sum();
@@ -113,18 +113,18 @@ impl<P: Protocol> Case<P> {
 struct Explorer<P: Protocol> {
     case: Case<P>,
     states_max: usize,
-    /// Any record: contexts count by it.
-    record: Option<P::Record>,
+    /// An arbitrary record, persisted to advance a new context's ticket counter.
+    sample_record: Option<P::Record>,
     visited: HashSet<u64>,
     decided_commands: u64,
     path: Vec<Action<P>>,
-    cut_off: bool,
+    is_truncated: bool,
 }
 
 #[derive(Clone)]
 struct State<P: Protocol> {
     nodes: Vec<Rc<Node<P>>>,
-    flying: Vec<Rc<Flying<P>>>,
+    in_flight: Vec<Rc<InFlightMessage<P>>>,
     submitted: u8,
     crashes: u8,
     timers: Vec<u8>,
@@ -134,9 +134,9 @@ struct State<P: Protocol> {
 #[derive(Clone)]
 struct Node<P: Protocol> {
     core: Option<P>,
-    /// How often it has started.
+    /// The number of times that the replica has started.
     boots: u64,
-    /// How many records it has persisted in this run.
+    /// The number of records persisted in this run.
     persisted: u64,
     durable: Vec<P::Record>,
     armed: BTreeMap<P::Timer, Time>,
@@ -144,7 +144,7 @@ struct Node<P: Protocol> {
     hash: OnceCell<u64>,
 }
 
-struct Flying<P: Protocol> {
+struct InFlightMessage<P: Protocol> {
     from: ReplicaId,
     to: ReplicaId,
     message: P::Message,
@@ -153,19 +153,19 @@ struct Flying<P: Protocol> {
 
 enum Action<P: Protocol> {
     Submit(usize),
-    Deliver(Rc<Flying<P>>),
+    Deliver(Rc<InFlightMessage<P>>),
     Fire(ReplicaId, P::Timer),
     Crash(ReplicaId),
     Restart(ReplicaId),
-    /// The step before ended in a crash, with so many of its records durable.
+    /// The replica crashed within the previous step, with this many of that step's records durable.
     CrashInside(ReplicaId, usize),
 }
 
-/// Multiplies and mixes word by word: quick, and good enough to tell millions of states apart.
+/// A fast multiply-and-mix hasher, good enough to distinguish millions of states.
 #[derive(Default)]
-struct Mixer(u64);
+struct StateHasher(u64);
 
-impl Hasher for Mixer {
+impl Hasher for StateHasher {
     fn write(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut word = [0; 8];
@@ -192,14 +192,14 @@ impl Hasher for Mixer {
 }
 
 fn hash_of(value: &impl Hash) -> u64 {
-    let mut hasher = Mixer::default();
+    let mut hasher = StateHasher::default();
     value.hash(&mut hasher);
     hasher.finish()
 }
 
 impl<P: Protocol> Explorer<P> {
     fn new(case: Case<P>, states_max: usize) -> Self {
-        Self { case, states_max, record: None, visited: HashSet::new(), decided_commands: 0, path: Vec::new(), cut_off: false }
+        Self { case, states_max, sample_record: None, visited: HashSet::new(), decided_commands: 0, path: Vec::new(), is_truncated: false }
     }
 
     fn start(&mut self) -> State<P> {
@@ -208,21 +208,21 @@ impl<P: Protocol> Explorer<P> {
         let mut timers = self.case.timers.clone();
         timers.resize(voters, 0);
         let mut state =
-            State { nodes, flying: Vec::new(), submitted: 0, crashes: self.case.crashes, timers, decided: Rc::new(BTreeMap::new()) };
+            State { nodes, in_flight: Vec::new(), submitted: 0, crashes: self.case.crashes, timers, decided: Rc::new(BTreeMap::new()) };
         for id in 0..voters {
             state = self.restart(&state, ReplicaId(id as u8));
         }
         for (at, value) in self.case.rivals.clone() {
             state = self.step(state, at, Input::Submit(value)).swap_remove(0).0;
-            state.flying.clear();
+            state.in_flight.clear();
         }
         state
     }
 
-    /// Visits everything that can follow.
+    /// Visits every state that is reachable from `state`.
     fn explore(&mut self, state: &State<P>) {
         if self.visited.len() >= self.states_max {
-            self.cut_off = true;
+            self.is_truncated = true;
             return;
         }
         if !self.visited.insert(state.key()) {
@@ -230,9 +230,9 @@ impl<P: Protocol> Explorer<P> {
         }
         for action in state.actions(&self.case) {
             self.path.push(action);
-            for (next, inside) in self.act(state) {
-                let crashed_inside = inside.is_some();
-                self.path.extend(inside);
+            for (next, crash_action) in self.apply_action(state) {
+                let crashed_inside = crash_action.is_some();
+                self.path.extend(crash_action);
                 self.explore(&next);
                 if crashed_inside {
                     self.path.pop();
@@ -242,7 +242,7 @@ impl<P: Protocol> Explorer<P> {
         }
     }
 
-    /// One schedule, drawn at random.
+    /// Runs one random schedule, and returns its length.
     fn walk(&mut self, seed: u64, steps: usize) -> usize {
         let mut rng = Rng::new(seed);
         let mut state = self.start();
@@ -254,31 +254,31 @@ impl<P: Protocol> Explorer<P> {
             }
             let pick = rng.below(actions.len() as u64) as usize;
             self.path.extend(actions.into_iter().nth(pick));
-            let mut nexts = self.act(&state);
-            // The first is without a crash inside.
-            let crash = nexts.len() > 1 && rng.below(20) == 0;
-            let pick = if crash { 1 + rng.below(nexts.len() as u64 - 1) as usize } else { 0 };
-            let (next, inside) = nexts.swap_remove(pick);
-            self.path.extend(inside);
+            let mut successors = self.apply_action(&state);
+            // The first successor is the one without a crash within the step.
+            let crash = successors.len() > 1 && rng.below(20) == 0;
+            let pick = if crash { 1 + rng.below(successors.len() as u64 - 1) as usize } else { 0 };
+            let (next, crash_action) = successors.swap_remove(pick);
+            self.path.extend(crash_action);
             state = next;
         }
         self.path.clear();
         steps
     }
 
-    /// Carries out the last action of the path: the state without a crash inside first, then those with one.
-    fn act(&mut self, state: &State<P>) -> Vec<(State<P>, Option<Action<P>>)> {
+    /// Applies the last action of the path. Returns the successor without a crash within the step first, then those with one.
+    fn apply_action(&mut self, state: &State<P>) -> Vec<(State<P>, Option<Action<P>>)> {
         let mut next = state.clone();
-        let (at, input) = match self.path.last().expect("an action is under way") {
+        let (at, input) = match self.path.last().expect("the path has an action") {
             Action::Submit(index) => {
                 next.submitted |= 1 << index;
                 let (at, value) = self.case.submits[*index].clone();
                 (at, Input::Submit(value))
             }
-            Action::Deliver(flying) => {
-                let place = next.flying.iter().position(|other| Rc::ptr_eq(other, flying)).expect("in flight");
-                next.flying.remove(place);
-                (flying.to, Input::Receive { from: flying.from, message: flying.message.clone() })
+            Action::Deliver(in_flight) => {
+                let position = next.in_flight.iter().position(|other| Rc::ptr_eq(other, in_flight)).expect("in flight");
+                next.in_flight.remove(position);
+                (in_flight.to, Input::Receive { from: in_flight.from, message: in_flight.message.clone() })
             }
             Action::Fire(at, timer) => {
                 next.timers[usize::from(at.0)] -= 1;
@@ -297,7 +297,7 @@ impl<P: Protocol> Explorer<P> {
         self.step(next, at, input)
     }
 
-    /// A context whose tickets go on from those of the run.
+    /// Creates a context whose tickets continue after `persisted` records.
     fn context(&self, me: ReplicaId, now: Time, persisted: u64) -> Context<P> {
         let config = Config {
             group: GroupId(1),
@@ -305,14 +305,14 @@ impl<P: Protocol> Explorer<P> {
             me,
             quorums: P::quorums(ReplicaSet::first(self.case.voters)),
             heartbeat: Duration::from_millis(2),
-            election: Duration::from_millis(1), // No tick of patience: any suspicion may be wrong.
+            election: Duration::from_millis(1), // The election timeout is shorter than a heartbeat, so any suspicion may be wrong.
             window_max: 16,
             message_bytes_max: 1 << 20,
             retained_bytes_max: 1 << 20,
         };
         let mut cx = Context::new(now, Rng::new(1), Arc::new(config));
         for _ in 0..persisted {
-            cx.persist(self.record.clone().expect("something was persisted"));
+            cx.persist(self.sample_record.clone().expect("something was persisted"));
         }
         cx.take_effects();
         cx
@@ -322,15 +322,16 @@ impl<P: Protocol> Explorer<P> {
         let mut next = state.clone();
         let Node { durable, boots, clock, .. } = state.node(at).clone();
         let (fresh, boots) = (boots == 0, boots + 1);
-        let boot = Boot { records: durable.clone(), mark: Mark::start(Epoch(1)), first: self.case.first, fresh, boot: BootCount(boots) };
+        let boot =
+            Boot { records: durable.clone(), mark: Mark::start(Epoch(1)), first: self.case.first_leader, fresh, boot: BootCount(boots) };
         let mut cx = self.context(at, clock, 0);
         let core = P::recover(boot, &mut cx).unwrap_or_else(|corrupt| panic!("{corrupt}"));
         let node = Node { core: Some(core), clock, ..Node::dead(durable, boots) };
-        self.perform(&mut next, at, node, cx.take_effects(), usize::MAX);
+        self.perform_effects(&mut next, at, node, cx.take_effects(), usize::MAX);
         next
     }
 
-    /// One step of one replica and, if they come first, the messages that it sends itself.
+    /// Steps one replica, and delivers its messages to itself if `own_messages_first` is set.
     fn step(&mut self, state: State<P>, at: ReplicaId, input: Input<P>) -> Vec<(State<P>, Option<Action<P>>)> {
         let mut crashed = Vec::new();
         let mut state = state;
@@ -342,52 +343,52 @@ impl<P: Protocol> Explorer<P> {
                 node.clock = node.clock.max(due);
             }
             let mut cx = self.context(at, node.clock, node.persisted);
-            node.core.as_mut().expect("only the living step").step(input, &mut cx);
+            node.core.as_mut().expect("only live replicas are stepped").step(input, &mut cx);
             let effects = cx.take_effects();
             let records = effects.iter().filter(|effect| matches!(effect, Effect::Persist(_))).count();
-            if state.crashes > 0 && self.case.fragile.contains(at) {
-                for kept in 0..records {
+            if state.crashes > 0 && self.case.crashable.contains(at) {
+                for durable_records in 0..records {
                     let mut torn = state.clone();
                     torn.crashes -= 1;
-                    self.perform(&mut torn, at, node.clone(), effects.clone(), kept);
-                    crashed.push((torn.crash(at), Some(Action::CrashInside(at, kept))));
+                    self.perform_effects(&mut torn, at, node.clone(), effects.clone(), durable_records);
+                    crashed.push((torn.crash(at), Some(Action::CrashInside(at, durable_records))));
                 }
             }
-            self.perform(&mut state, at, node, effects, records);
+            self.perform_effects(&mut state, at, node, effects, records);
             if self.case.own_messages_first
-                && let Some(place) = state.flying.iter().position(|flying| flying.from == at && flying.to == at)
+                && let Some(position) = state.in_flight.iter().position(|in_flight| in_flight.from == at && in_flight.to == at)
             {
-                let flying = state.flying.remove(place);
-                inputs.push(Input::Receive { from: at, message: flying.message.clone() });
+                let in_flight = state.in_flight.remove(position);
+                inputs.push(Input::Receive { from: at, message: in_flight.message.clone() });
             }
         }
         crashed.insert(0, (state, None));
         crashed
     }
 
-    /// Carries out effects of which the first `durable` records are durable.
-    fn perform(&mut self, state: &mut State<P>, at: ReplicaId, mut node: Node<P>, effects: Vec<Effect<P>>, durable: usize) {
+    /// Performs effects, of whose records only the first `durable` become durable.
+    fn perform_effects(&mut self, state: &mut State<P>, at: ReplicaId, mut node: Node<P>, effects: Vec<Effect<P>>, durable: usize) {
         let (mut records, limit) = (0, Ticket(node.persisted.saturating_add(durable as u64)));
         for effect in effects {
             match effect {
                 Effect::Persist(record) => {
                     node.persisted += 1;
-                    self.record.get_or_insert_with(|| record.clone());
-                    if records < durable && !(self.case.lost)(&record) {
+                    self.sample_record.get_or_insert_with(|| record.clone());
+                    if records < durable && !(self.case.is_lost)(&record) {
                         node.durable.push(record);
                     }
                     records += 1;
                 }
-                Effect::Send { to, message, after } if after <= limit => self.launch(state, at, to, message),
+                Effect::Send { to, message, after } if after <= limit => self.transmit(state, at, to, message),
                 Effect::Solicit { message, after, .. } if after <= limit => {
-                    self.launch(state, at, ReplicaSet::first(self.case.voters), message);
+                    self.transmit(state, at, ReplicaSet::first(self.case.voters), message);
                 }
-                Effect::Arm { timer, due } => drop(node.armed.insert(timer, if self.case.clocks { due } else { Time(0) })),
+                Effect::Arm { timer, due } => drop(node.armed.insert(timer, if self.case.uses_clock { due } else { Time(0) })),
                 Effect::Disarm { timer } => drop(node.armed.remove(&timer)),
-                // Execution and its answers wait for nothing more.
+                // A decision takes effect immediately: execution and replies do not wait for further records.
                 Effect::Decide { run, value, order } => {
                     for number in run.first.number..run.first.number + run.count {
-                        self.observe(state, Instance { number, ..run.first }, &value, &order);
+                        self.check_decision(state, Instance { number, ..run.first }, &value, &order);
                     }
                 }
                 _ => {}
@@ -397,30 +398,30 @@ impl<P: Protocol> Explorer<P> {
         state.nodes[usize::from(at.0)] = Rc::new(node);
     }
 
-    fn launch(&self, state: &mut State<P>, from: ReplicaId, to: ReplicaSet, message: P::Message) {
-        if (self.case.irrelevant)(&message) {
+    fn transmit(&self, state: &mut State<P>, from: ReplicaId, to: ReplicaSet, message: P::Message) {
+        if (self.case.is_irrelevant)(&message) {
             return;
         }
-        let is_cut = |to: ReplicaId| self.case.cut.iter().any(|&(a, b)| [(a, b), (b, a)].contains(&(from.0, to.0)));
+        let is_cut = |to: ReplicaId| self.case.cut_links.iter().any(|&(a, b)| [(a, b), (b, a)].contains(&(from.0, to.0)));
         for to in to.iter().filter(|&to| !is_cut(to)) {
             let hash = hash_of(&(from, to, &message));
-            if let Err(place) = state.flying.binary_search_by_key(&hash, |flying| flying.hash) {
-                state.flying.insert(place, Rc::new(Flying { from, to, message: message.clone(), hash }));
+            if let Err(position) = state.in_flight.binary_search_by_key(&hash, |in_flight| in_flight.hash) {
+                state.in_flight.insert(position, Rc::new(InFlightMessage { from, to, message: message.clone(), hash }));
             }
         }
     }
 
-    fn observe(&mut self, state: &mut State<P>, instance: Instance, value: &Value, order: &P::Order) {
+    fn check_decision(&mut self, state: &mut State<P>, instance: Instance, value: &Value, order: &P::Order) {
         if let Some(before) = state.decided.get(&instance) {
             assert!(before.0 == *value && before.1 == *order, "{instance} decided as {before:?} and as {value:?} {order:?}");
             return;
         }
         for (other, (theirs, their_order)) in &*state.decided {
             let (Some(ours), Some(theirs_deps)) = (order.dependencies(), their_order.dependencies()) else { continue };
-            let lists = |deps: &[u64], of: &Instance| of.number < deps[usize::from(of.lane.0)];
+            let depends_on = |deps: &[u64], of: &Instance| of.number < deps[usize::from(of.lane.0)];
             assert!(
-                !value.interferes(theirs) || lists(ours, other) || lists(theirs_deps, &instance),
-                "{instance} {order:?} and {other} {their_order:?} interfere and neither lists the other"
+                !value.interferes(theirs) || depends_on(ours, other) || depends_on(theirs_deps, &instance),
+                "{instance} {order:?} and {other} {their_order:?} interfere, but neither depends on the other"
             );
         }
         self.decided_commands += u64::from(!value.is_noop());
@@ -435,34 +436,34 @@ impl<P: Protocol> State<P> {
 
     fn crash(mut self, at: ReplicaId) -> Self {
         self.nodes[usize::from(at.0)] = Rc::new(self.node(at).crashed());
-        self.flying.retain(|flying| flying.from != at || flying.to != at);
+        self.in_flight.retain(|in_flight| in_flight.from != at || in_flight.to != at);
         self
     }
 
     fn key(&self) -> u64 {
         let nodes: Vec<u64> = self.nodes.iter().map(|node| node.hash()).collect();
-        let flying: Vec<u64> = self.flying.iter().map(|flying| flying.hash).collect();
-        hash_of(&(nodes, flying, self.submitted, self.crashes, &self.timers, &self.decided))
+        let in_flight: Vec<u64> = self.in_flight.iter().map(|in_flight| in_flight.hash).collect();
+        hash_of(&(nodes, in_flight, self.submitted, self.crashes, &self.timers, &self.decided))
     }
 
     fn actions(&self, case: &Case<P>) -> Vec<Action<P>> {
         let mut out = Vec::new();
-        let lives = |id: ReplicaId| self.node(id).core.is_some();
+        let is_alive = |id: ReplicaId| self.node(id).core.is_some();
         for (index, (at, _)) in case.submits.iter().enumerate() {
-            if self.submitted & (1 << index) == 0 && lives(*at) {
+            if self.submitted & (1 << index) == 0 && is_alive(*at) {
                 out.push(Action::Submit(index));
             }
         }
-        out.extend(self.flying.iter().filter(|flying| lives(flying.to)).cloned().map(Action::Deliver));
+        out.extend(self.in_flight.iter().filter(|in_flight| is_alive(in_flight.to)).cloned().map(Action::Deliver));
         for id in (0..case.voters as u8).map(ReplicaId) {
-            if !lives(id) {
+            if !is_alive(id) {
                 out.push(Action::Restart(id));
                 continue;
             }
             if self.timers[usize::from(id.0)] > 0 {
                 out.extend(self.node(id).armed.keys().map(|&timer| Action::Fire(id, timer)));
             }
-            if self.crashes > 0 && case.fragile.contains(id) {
+            if self.crashes > 0 && case.crashable.contains(id) {
                 out.push(Action::Crash(id));
             }
         }
@@ -488,11 +489,13 @@ impl<P: Protocol> fmt::Debug for Action<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Submit(index) => write!(f, "submit {index}"),
-            Self::Deliver(flying) => write!(f, "{} → {}  {:?}", flying.from, flying.to, flying.message),
+            Self::Deliver(in_flight) => write!(f, "{} → {}  {:?}", in_flight.from, in_flight.to, in_flight.message),
             Self::Fire(at, timer) => write!(f, "{at} {timer:?}"),
             Self::Crash(at) => write!(f, "{at} crashes"),
             Self::Restart(at) => write!(f, "{at} restarts"),
-            Self::CrashInside(at, kept) => write!(f, "{at} crashed inside that, {kept} of its records durable"),
+            Self::CrashInside(at, durable_records) => {
+                write!(f, "{at} crashed within that step, with {durable_records} of its records durable")
+            }
         }
     }
 }
@@ -500,7 +503,7 @@ impl<P: Protocol> fmt::Debug for Action<P> {
 impl<P: Protocol> Drop for Explorer<P> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("the schedule that led there:");
+            eprintln!("failing schedule:");
             self.path.iter().for_each(|action| eprintln!("  {action:?}"));
         }
     }
@@ -513,15 +516,15 @@ pub(crate) fn write(origin: u8, number: u64) -> (ReplicaId, Value) {
     (ReplicaId(origin), Value::Batch(Batch { id, logged_ms: 0, footprint, commands: Bytes::new() }))
 }
 
-/// A seal, submitted at its origin.
-pub(crate) fn seal(origin: u8, number: u64) -> (ReplicaId, Value) {
+/// A reconfiguration entry, submitted at its origin.
+pub(crate) fn reconfig_entry(origin: u8, number: u64) -> (ReplicaId, Value) {
     let id = BatchId { origin: ReplicaId(origin), boot: BootCount(1), number };
-    (ReplicaId(origin), Value::Seal(Seal { id, body: Bytes::new() }))
+    (ReplicaId(origin), Value::Seal(ReconfigEntry { id, body: Bytes::new() }))
 }
 
-/// How many states a search visits at most; walks are in proportion. Builds with debug assertions look at less, so that the tests
-/// stay quick; `EXPLORE_STATES_MAX=20000000` and a night look at nearly everything.
-pub(crate) fn budget() -> usize {
-    let asked = std::env::var("EXPLORE_STATES_MAX").ok().and_then(|max| max.parse().ok());
-    asked.unwrap_or(if cfg!(debug_assertions) { 8_000 } else { 200_000 })
+/// The maximum number of states that a search visits; the number of walks is proportional. The budget is lower with debug assertions, to
+/// keep the tests fast. An overnight run with `EXPLORE_STATES_MAX=20000000` covers nearly everything.
+pub(crate) fn state_budget() -> usize {
+    let override_max = std::env::var("EXPLORE_STATES_MAX").ok().and_then(|max| max.parse().ok());
+    override_max.unwrap_or(if cfg!(debug_assertions) { 8_000 } else { 200_000 })
 }

@@ -1,96 +1,100 @@
-//! Fast Paxos. The first voter coordinates the first ballot, open from slot 0 on; who restarts or suspects is elected above it.
+//! State-space search for Fast Paxos. The first voter coordinates the first ballot, which is open from slot 0. A replica that restarts or
+//! suspects it is elected with a higher ballot.
 
-use super::explorer::{Case, budget, seal, write};
+use super::explorer::{Case, reconfig_entry, state_budget, write};
 use concur_core::{ReplicaId, ReplicaSet};
 use concur_decision::fastpaxos::{FastPaxos, Message, Record};
-use concur_decision::slots::Learn;
+use concur_decision::slots::CatchUp;
 
-/// What only spreads what is known: losing it loses nothing.
-fn gossip(message: &Message) -> bool {
+/// Whether a message only propagates known state, so that dropping it does not affect safety.
+fn is_gossip(message: &Message) -> bool {
     match message {
-        Message::Beat { .. } | Message::Followed { .. } | Message::Echo { .. } => true,
-        Message::Query { .. } | Message::Known { .. } => true,
-        Message::Learn(learn) => !matches!(learn, Learn::Told { .. }),
+        Message::Heartbeat { .. } | Message::LeadResponse { .. } | Message::DiskProbe { .. } => true,
+        Message::ReadRequest { .. } | Message::ReadResponse { .. } => true,
+        Message::CatchUp(learn) => !matches!(learn, CatchUp::Decisions { .. }),
         _ => false,
     }
 }
 
-/// And decisions, refusals, and what a coordinator says of itself, all of which are lost: fewer states, so that more faults can be
-/// looked at to the end. That a later ballot is open is heard from whoever proposes in it.
-fn gossip_and_notices(message: &Message) -> bool {
-    gossip(message) || matches!(message, Message::Learn(_) | Message::Decided { .. } | Message::Refused { .. } | Message::Lead { .. })
+/// Also drops decisions, rejections and coordinator announcements. The smaller state space lets a complete search cover more faults.
+/// Replicas still learn that a later ballot is open from its proposals.
+fn is_gossip_or_notice(message: &Message) -> bool {
+    is_gossip(message) || matches!(message, Message::CatchUp(_) | Message::Decided { .. } | Message::Nack { .. } | Message::Lead { .. })
 }
 
 fn case() -> Case<FastPaxos> {
-    Case { irrelevant: gossip_and_notices, clocks: true, ..Case::default() }
+    Case { is_irrelevant: is_gossip_or_notice, uses_clock: true, ..Case::default() }
 }
 
 #[test]
-fn two_commands_collide() {
+fn colliding_commands_are_safe() {
     let submits = vec![write(1, 0), write(2, 0)];
-    Case { submits: submits.clone(), irrelevant: gossip, ..case() }.check("two commands");
-    Case { submits, timers: vec![2, 0, 0], ..case() }.check("two commands, an impatient coordinator");
+    Case { submits: submits.clone(), is_irrelevant: is_gossip, ..case() }.check("two commands");
+    Case { submits, timers: vec![2, 0, 0], ..case() }.check("two commands, coordinator timeouts");
 }
 
-/// Beyond that, whatever is about later slots: a value that loses the first one is looked at no further.
-fn beyond(message: &Message) -> bool {
+/// Also drops messages about later slots, so a value that loses the first slot is not explored further.
+fn is_irrelevant_to_first_slot(message: &Message) -> bool {
     match message {
-        Message::Propose { slot, .. } | Message::Accept { slot, .. } | Message::Finish { slot, .. } => *slot > 0,
-        _ => gossip_and_notices(message),
+        Message::Propose { slot, .. } | Message::Accept { slot, .. } | Message::PrepareSlot { slot, .. } => *slot > 0,
+        _ => is_gossip_or_notice(message),
     }
 }
 
-/// Small enough to be looked at to the end: the coordinator and another propose in one slot, and votes are cast at the fast ballot and
-/// at the one that finishes it.
-fn small() -> Case<FastPaxos> {
-    Case { submits: vec![write(1, 0), write(0, 0)], irrelevant: beyond, ..case() }
+/// A case small enough for a complete search: the coordinator and another replica propose in one slot, and votes are cast in the fast round
+/// and in its recovery round.
+fn small_case() -> Case<FastPaxos> {
+    Case { submits: vec![write(1, 0), write(0, 0)], is_irrelevant: is_irrelevant_to_first_slot, ..case() }
 }
 
-/// The two proposers do not hear each other, and the one that does not coordinate is elected above the other.
-fn rivals() -> Case<FastPaxos> {
-    Case { cut: vec![(0, 1)], timers: vec![0, 2, 1], ..small() }
-}
-
-#[test]
-fn everything_that_a_collision_and_a_crash_can_do() {
-    Case { crashes: 1, ..small() }.ends("fastpaxos", "a collision, a crash");
+/// The two proposers cannot reach each other, and the one that is not the coordinator is elected with a higher ballot.
+fn two_coordinators_case() -> Case<FastPaxos> {
+    Case { cut_links: vec![(0, 1)], timers: vec![0, 2, 1], ..small_case() }
 }
 
 #[test]
-fn everything_that_two_coordinators_and_a_crash_can_do() {
-    for who in (0..3).map(ReplicaId) {
-        let fragile = ReplicaSet::one(who);
-        Case { crashes: 1, fragile, ..rivals() }.ends("fastpaxos", &format!("two coordinators; {who} crashes"));
+fn exhaustive_collision_and_crash() {
+    Case { crashes: 1, ..small_case() }.check_exhaustively("fastpaxos", "a collision, a crash");
+}
+
+#[test]
+fn exhaustive_two_coordinators_and_crash() {
+    for victim in (0..3).map(ReplicaId) {
+        let crashable = ReplicaSet::one(victim);
+        Case { crashes: 1, crashable, ..two_coordinators_case() }
+            .check_exhaustively("fastpaxos", &format!("two coordinators; {victim} crashes"));
     }
 }
 
 #[test]
-fn a_seal_beside_a_fast_round() {
-    Case { submits: vec![write(1, 0), seal(0, 0)], crashes: 1, irrelevant: gossip_and_notices, ..small() }.check("a seal, a crash");
+fn reconfig_entry_during_fast_round_is_safe() {
+    Case { submits: vec![write(1, 0), reconfig_entry(0, 0)], crashes: 1, is_irrelevant: is_gossip_or_notice, ..small_case() }
+        .check("a reconfiguration entry, a crash");
 }
 
 #[test]
-fn walks() {
+fn random_walks_are_safe() {
     let submits = vec![write(0, 0), write(1, 0), write(2, 0), write(0, 1), write(1, 1)];
     for own_messages_first in [false, true] {
         let (submits, timers) = (submits.clone(), vec![8; 3]);
-        let case = Case { submits, crashes: 2, timers, own_messages_first, irrelevant: gossip, ..case() };
-        case.walk("five commands", budget() / 40);
+        let case = Case { submits, crashes: 2, timers, own_messages_first, is_irrelevant: is_gossip, ..case() };
+        case.walk("five commands", state_budget() / 40);
     }
-    let (submits, timers) = (vec![write(4, 0), write(1, 0), seal(0, 0)], vec![4, 4, 4, 4, 4]);
-    Case { voters: 5, submits, crashes: 2, timers, ..case() }.walk("five voters and a seal", budget() / 10);
+    let (submits, timers) = (vec![write(4, 0), write(1, 0), reconfig_entry(0, 0)], vec![4, 4, 4, 4, 4]);
+    Case { voters: 5, submits, crashes: 2, timers, ..case() }.walk("five voters and a reconfiguration entry", state_budget() / 10);
 }
 
 #[test]
 #[should_panic(expected = "decided")]
-fn votes_that_are_not_kept_are_found_out() {
-    let lost = |record: &Record| matches!(record, Record::Voted { .. });
-    Case { lost, crashes: 1, ..small() }.check_within("votes are lost", usize::MAX);
+fn search_detects_lost_votes() {
+    let is_lost = |record: &Record| matches!(record, Record::Accepted { .. });
+    Case { is_lost, crashes: 1, ..small_case() }.check_within("votes are lost", usize::MAX);
 }
 
 #[test]
 #[should_panic(expected = "decided")]
-fn promises_that_are_not_kept_are_found_out() {
-    let lost = |record: &Record| matches!(record, Record::Promised { .. } | Record::Joined { .. });
-    Case { lost, crashes: 1, fragile: ReplicaSet::one(ReplicaId(2)), ..rivals() }.check_within("promises are lost", usize::MAX);
+fn search_detects_lost_promises() {
+    let is_lost = |record: &Record| matches!(record, Record::Promised { .. } | Record::SlotPromised { .. });
+    Case { is_lost, crashes: 1, crashable: ReplicaSet::one(ReplicaId(2)), ..two_coordinators_case() }
+        .check_within("promises are lost", usize::MAX);
 }

@@ -1,6 +1,6 @@
 //! Exhaustive search over protocols: every schedule of a small cluster, within limits.
 //!
-//! Each protocol brings its own cases: which messages only spread what is known, who proposes, and what may fail.
+//! Each protocol defines its own cases: which messages can be omitted, which replicas propose, and which faults may occur.
 
 mod epaxos;
 mod explorer;

@@ -1,58 +1,71 @@
-//! Raft. It looks at the clock: whoever's timer fires believes that its time has come, and nobody else does.
+//! State-space search for Raft. The protocol reads the clock, which advances only at the replica whose timer fires.
 
-use super::explorer::{Case, budget, write};
+use super::explorer::{Case, state_budget, write};
 use concur_core::{ReplicaId, ReplicaSet};
 use concur_decision::raft::{Message, Raft, Record};
 
-/// Heartbeats and reads: losing them loses nothing.
-fn quiet(message: &Message) -> bool {
-    matches!(message, Message::Heartbeat { .. } | Message::Heard { .. } | Message::Read { .. } | Message::ReadAt { .. })
+/// Whether a message is a heartbeat or a read, so that dropping it does not affect safety.
+fn is_irrelevant(message: &Message) -> bool {
+    matches!(
+        message,
+        Message::Heartbeat { .. }
+            | Message::HeartbeatResponse { .. }
+            | Message::ReadIndexRequest { .. }
+            | Message::ReadIndexResponse { .. }
+    )
 }
 
-/// The first leads from the beginning; the others stand for election when their timers fire.
+/// The first replica is the initial leader; the others campaign when their timers fire.
 fn case() -> Case<Raft> {
-    let (first, timers) = (Some(ReplicaId(0)), vec![0, 1, 1]);
-    Case { submits: vec![write(0, 0), write(1, 0)], first, timers, clocks: true, irrelevant: quiet, ..Case::default() }
+    let (first_leader, timers) = (Some(ReplicaId(0)), vec![0, 1, 1]);
+    Case {
+        submits: vec![write(0, 0), write(1, 0)],
+        first_leader,
+        timers,
+        uses_clock: true,
+        is_irrelevant: is_irrelevant,
+        ..Case::default()
+    }
 }
 
-/// Small enough to be looked at to the end: the leader and whoever is elected above it do not hear each other.
-fn small() -> Case<Raft> {
-    Case { cut: vec![(0, 1)], ..case() }
+/// A case small enough for a complete search: the initial leader and its successor cannot reach each other.
+fn small_case() -> Case<Raft> {
+    Case { cut_links: vec![(0, 1)], ..case() }
 }
 
 /// The cases of the complete search, by name.
-fn two_leaders_and_a_crash() -> impl Iterator<Item = (String, Case<Raft>)> {
-    let case = |who| (format!("two leaders; {who} crashes"), Case { crashes: 1, fragile: ReplicaSet::one(who), ..small() });
+fn two_leader_cases() -> impl Iterator<Item = (String, Case<Raft>)> {
+    let case = |victim| (format!("two leaders; {victim} crashes"), Case { crashes: 1, crashable: ReplicaSet::one(victim), ..small_case() });
     (0..3).map(ReplicaId).map(case)
 }
 
 #[test]
 #[ignore = "visits 6.6 million states; `cargo xtask full search` runs it"]
-fn everything_that_two_leaders_and_a_crash_can_do() {
-    two_leaders_and_a_crash().for_each(|(name, case)| case.ends("raft", &name));
+fn exhaustive_two_leaders_and_crash() {
+    two_leader_cases().for_each(|(name, case)| case.check_exhaustively("raft", &name));
 }
 
 #[test]
-fn two_leaders_and_a_crash_within_the_budget() {
-    for (name, case) in two_leaders_and_a_crash() {
-        case.check_within(&name, 10 * budget());
+fn two_leaders_and_crash_are_safe_within_budget() {
+    for (name, case) in two_leader_cases() {
+        case.check_within(&name, 10 * state_budget());
     }
 }
 
 #[test]
-fn a_leader_and_whoever_would_follow_it() {
+fn leader_and_two_candidates_are_safe() {
     case().check("a leader, two candidates");
     Case { crashes: 1, ..case() }.check("a leader, two candidates, a crash");
 }
 
 #[test]
-fn walks() {
-    Case { crashes: 2, timers: vec![3; 3], ..case() }.walk("elections and crashes", budget() / 10);
+fn random_walks_are_safe() {
+    Case { crashes: 2, timers: vec![3; 3], ..case() }.walk("elections and crashes", state_budget() / 10);
 }
 
 #[test]
 #[should_panic(expected = "decided")]
-fn entries_that_are_not_kept_are_found_out() {
-    let lost = |record: &Record| matches!(record, Record::Append { .. });
-    Case { lost, crashes: 1, ..small() }.check_within("entries are lost", usize::MAX);
+fn search_detects_lost_entries() {
+    let is_lost = |record: &Record| matches!(record, Record::Append { .. });
+    Case { is_lost, crashes: 1, ..small_case() }.check_within("entries are lost", usize::MAX);
 }

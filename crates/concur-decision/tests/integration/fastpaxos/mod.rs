@@ -5,237 +5,238 @@ mod random;
 mod world;
 
 use concur_core::*;
-use concur_decision::fastpaxos::{FastPaxos, Message, Progress, Record, Reported};
-use concur_decision::slots::{Kept, Learn, Vote};
-use world::{HEARTBEAT, Setup, World, batch, id, r, seal};
+use concur_decision::fastpaxos::{FastPaxos, Message, Progress, Record, SlotReport};
+use concur_decision::slots::{CatchUp, StoredSlot, Vote};
+use world::{HEARTBEAT, Setup, World, batch, batch_id, reconfig_entry, replica_id};
 
 fn is_vote(message: &Message) -> bool {
-    matches!(message, Message::Voted { .. })
+    matches!(message, Message::Accepted { .. })
 }
 
-/// A replica that does not coordinate.
-fn other(coordinator: usize, world: &World) -> usize {
+/// Returns a replica other than the coordinator.
+fn non_coordinator(coordinator: usize, world: &World) -> usize {
     (coordinator + 1) % world.nodes.len()
 }
 
 #[test]
 fn fast_decision_needs_three_quarters_of_the_voters() {
     for voters in 1..=7 {
-        let (mut world, coordinator) = World::led(Setup::of(voters));
-        let (proposer, fast) = (other(coordinator, &world), world.setup.quorums.size(Phase::Fast));
+        let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(voters));
+        let (proposer, fast) = (non_coordinator(coordinator, &world), world.setup.quorums.size(Phase::Fast));
         world.submit(proposer, 1);
-        // The votes of all but one too few are held back.
-        world.settle_but(|from, _, message| is_vote(message) && usize::from(from.0) + 1 >= fast);
+        // Deliver one vote fewer than a fast quorum.
+        world.settle_except(|from, _, message| is_vote(message) && usize::from(from.0) + 1 >= fast);
         assert_eq!(world.decided(), 0, "{voters} voters: {} votes are too few", fast - 1);
-        world.settle_but(|from, _, message| is_vote(message) && usize::from(from.0) >= fast);
+        world.settle_except(|from, _, message| is_vote(message) && usize::from(from.0) >= fast);
         assert_eq!(world.chosen.get(&0), Some(&batch(proposer, 1)), "{voters} voters");
         world.run(2_000);
-        assert_eq!((world.noted("fast decision"), world.noted("classic decision")), (1, 0));
+        assert_eq!((world.note_count("fast decision"), world.note_count("classic decision")), (1, 0));
         for node in &world.nodes {
-            assert_eq!((node.executed, node.timers.len()), (1, 0), "{voters} voters: known to all, and at rest");
+            assert_eq!((node.executed, node.timers.len()), (1, 0), "{voters} voters: all have learned the value and are idle");
         }
     }
 }
 
 #[test]
-fn fast_round_goes_on_without_its_coordinator() {
-    let (mut world, coordinator) = World::led(Setup::of(4));
-    let proposer = other(coordinator, &world);
+fn fast_round_continues_without_its_coordinator() {
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(4));
+    let proposer = non_coordinator(coordinator, &world);
     world.crash(coordinator, 0);
     for number in 0..3 {
         world.submit(proposer, number);
         world.settle();
     }
-    assert_eq!((world.decided(), world.noted("fast decision")), (3, 3));
+    assert_eq!((world.decided(), world.note_count("fast decision")), (3, 3));
 }
 
-/// Two replicas propose at once, and each reaches itself first.
+/// Two replicas propose concurrently, and each receives its own proposal first.
 fn collide(world: &mut World, [a, b]: [usize; 2], number: u64) {
     world.submit(a, number);
     world.submit(b, number);
-    world.settle_but(|from, to, message| matches!(message, Message::Propose { .. }) && from != to);
+    world.settle_except(|from, to, message| matches!(message, Message::Propose { .. }) && from != to);
     world.settle();
 }
 
 #[test]
 fn collision_picks_one_value_and_retries_the_other() {
     for voters in 2..=7 {
-        let (mut world, coordinator) = World::led(Setup::of(voters));
-        let pair = [coordinator, other(coordinator, &world)];
+        let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(voters));
+        let pair = [coordinator, non_coordinator(coordinator, &world)];
         collide(&mut world, pair, 1);
         world.run(2_000);
         let mut decided: Vec<_> = world.chosen.values().filter_map(Value::id).collect();
         decided.sort();
-        let mut both: Vec<_> = pair.iter().map(|&i| id(i, 1)).collect();
+        let mut both: Vec<_> = pair.iter().map(|&i| batch_id(i, 1)).collect();
         both.sort();
         assert_eq!(decided, both, "{voters} voters");
-        // Of many voters nearly all may have got one value first: then it is chosen fast.
+        // With many voters, a fast quorum may receive the same value first, so that there is no collision.
         if voters <= 3 {
-            assert!(world.noted("collision") > 0 && world.noted("coordinated recovery") > 0, "{voters} voters");
+            assert!(world.note_count("collision") > 0 && world.note_count("coordinated recovery") > 0, "{voters} voters");
         }
-        assert!(world.noted("value proposed again after losing its slot") > 0);
+        assert!(world.note_count("value proposed again after losing its slot") > 0);
     }
 }
 
 #[test]
 fn collision_takes_two_more_message_delays() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let pair = [coordinator, other(coordinator, &world)];
-    // No time passes: the votes themselves are the promises of the next round.
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let pair = [coordinator, non_coordinator(coordinator, &world)];
+    // No time passes: the votes themselves serve as the next round's promises.
     collide(&mut world, pair, 1);
     assert_eq!(world.decided(), 2);
-    assert!(world.nodes.iter().all(|node| node.disk.durable.iter().all(|record| !matches!(record, Record::Joined { .. }))));
+    assert!(world.nodes.iter().all(|node| node.disk.durable.iter().all(|record| !matches!(record, Record::SlotPromised { .. }))));
 }
 
 #[test]
 fn restarted_voter_keeps_its_vote() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let [a, b] = [other(coordinator, &world), (coordinator + 2) % 3];
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let [a, b] = [non_coordinator(coordinator, &world), (coordinator + 2) % 3];
     world.submit(a, 1);
-    world.settle_but(|_, to, message| is_vote(message) || to == r(coordinator));
-    world.wires.clear();
+    world.settle_except(|_, to, message| is_vote(message) || to == replica_id(coordinator));
+    world.in_flight.clear();
     world.crash(b, 0);
-    world.start(b).expect("records that agree");
-    // It never heard of the slot from anybody else, and another value comes for it.
-    let (ballot, value) = (Ballot { round: world.ballot(b), owner: r(coordinator) }, batch(a, 2));
-    world.input(b, Input::Receive { from: r(a), message: Message::Propose { ballot, fast: 0, slot: 0, value } });
-    let answers: Vec<&Message> = world.wires.iter().filter(|(from, ..)| *from == r(b)).map(|(.., message)| message).collect();
-    assert_eq!(answers, [&Message::Voted { ballot, slot: 0, id: Some(id(a, 1)) }; 2], "to the proposer and the coordinator");
+    world.start(b).expect("consistent records");
+    // No other replica has told it about the slot, and now a different value arrives for it.
+    let (ballot, value) = (Ballot { round: world.ballot(b), owner: replica_id(coordinator) }, batch(a, 2));
+    world.input(b, Input::Receive { from: replica_id(a), message: Message::Propose { ballot, fast: 0, slot: 0, value } });
+    let responses: Vec<&Message> =
+        world.in_flight.iter().filter(|(from, ..)| *from == replica_id(b)).map(|(.., message)| message).collect();
+    assert_eq!(responses, [&Message::Accepted { ballot, slot: 0, id: Some(batch_id(a, 1)) }; 2], "to the proposer and the coordinator");
 }
 
 #[test]
-fn fast_vote_promises_the_round_that_finishes_its_slot() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let [a, b] = [other(coordinator, &world), (coordinator + 2) % 3];
+fn fast_vote_promises_the_recovery_round() {
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let [a, b] = [non_coordinator(coordinator, &world), (coordinator + 2) % 3];
     world.submit(a, 1);
-    world.settle_but(|_, _, message| is_vote(message));
-    world.wires.clear();
+    world.settle_except(|_, _, message| is_vote(message));
+    world.in_flight.clear();
     let round = world.ballot(b);
     world.crash(b, 0);
-    world.start(b).expect("records that agree");
-    // A ballot between the fast round and the one after it comes too late, after a restart as well.
-    let between = Ballot { round, owner: r(a) };
-    assert!(between > Ballot { round, owner: r(coordinator) }, "who comes first coordinates");
-    world.input(b, Input::Receive { from: r(a), message: Message::Prepare { ballot: between, from: 0 } });
-    let refused = Message::Refused { ballot: Ballot { round: round + 1, owner: r(coordinator) } };
-    assert_eq!(world.wires, [(r(b), r(a), refused)]);
+    world.start(b).expect("consistent records");
+    // A ballot between the fast round and the next one is rejected, even after a restart.
+    let between = Ballot { round, owner: replica_id(a) };
+    assert!(between > Ballot { round, owner: replica_id(coordinator) }, "the coordinator has the lowest id");
+    world.input(b, Input::Receive { from: replica_id(a), message: Message::Prepare { ballot: between, from: 0 } });
+    let refused = Message::Nack { ballot: Ballot { round: round + 1, owner: replica_id(coordinator) } };
+    assert_eq!(world.in_flight, [(replica_id(b), replica_id(a), refused)]);
 }
 
 #[test]
-fn seal_closes_the_fast_round() {
+fn reconfig_entry_closes_the_fast_round() {
     for at_coordinator in [true, false] {
-        let (mut world, coordinator) = World::led(Setup::of(3));
-        let i = if at_coordinator { coordinator } else { other(coordinator, &world) };
-        world.input(i, Input::Submit(seal(i, 1)));
+        let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+        let i = if at_coordinator { coordinator } else { non_coordinator(coordinator, &world) };
+        world.input(i, Input::Submit(reconfig_entry(i, 1)));
         if !at_coordinator {
-            assert_eq!(world.nodes[i].refused, [(id(i, 1), Refusal::Redirect(Some(r(coordinator))))]);
-            world.input(coordinator, Input::Submit(seal(i, 1)));
+            assert_eq!(world.nodes[i].refused, [(batch_id(i, 1), Refusal::Redirect(Some(replica_id(coordinator))))]);
+            world.input(coordinator, Input::Submit(reconfig_entry(i, 1)));
         }
-        while !world.wires.is_empty() {
-            let fast = |message: &Message| matches!(message, Message::Propose { value, .. } if value.is_seal());
-            assert!(world.wires.iter().all(|(.., message)| !fast(message)));
+        while !world.in_flight.is_empty() {
+            let fast = |message: &Message| matches!(message, Message::Propose { value, .. } if value.is_reconfig());
+            assert!(world.in_flight.iter().all(|(.., message)| !fast(message)));
             world.deliver(0);
         }
-        assert_eq!(world.chosen.get(&0), Some(&seal(i, 1)));
+        assert_eq!(world.chosen.get(&0), Some(&reconfig_entry(i, 1)));
         world.run(5_000);
-        assert_eq!(world.detail(coordinator, "fast from"), "-", "no round is opened beside a seal");
+        assert_eq!(world.detail(coordinator, "fast from"), "-", "no fast round opens after a reconfiguration entry");
     }
 }
 
 #[test]
-fn voter_drops_a_seal_in_a_fast_round() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let ballot = Ballot { round: world.ballot(0), owner: r(coordinator) };
-    let message = Message::Propose { ballot, fast: 0, slot: 0, value: seal(0, 1) };
-    world.input(1, Input::Receive { from: r(0), message });
-    assert_eq!(world.wires, []);
+fn voter_drops_reconfig_entry_in_a_fast_round() {
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let ballot = Ballot { round: world.ballot(0), owner: replica_id(coordinator) };
+    let message = Message::Propose { ballot, fast: 0, slot: 0, value: reconfig_entry(0, 1) };
+    world.input(1, Input::Receive { from: replica_id(0), message });
+    assert_eq!(world.in_flight, []);
 }
 
 #[test]
 fn slots_of_a_dead_proposer_are_finished_or_filled() {
-    let (mut world, coordinator) = World::led(Setup::of(4));
-    let proposer = other(coordinator, &world);
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(4));
+    let proposer = non_coordinator(coordinator, &world);
     world.submit(proposer, 1);
-    world.wires.clear(); // Nobody hears of the first.
+    world.in_flight.clear(); // No replica receives the first proposal.
     world.submit(proposer, 2);
     let voter = (coordinator + 2) % 4;
-    world.settle_but(|_, to, message| matches!(message, Message::Propose { .. }) && to != r(voter));
+    world.settle_except(|_, to, message| matches!(message, Message::Propose { .. }) && to != replica_id(voter));
     world.crash(proposer, 0);
-    world.wires.clear(); // And one voter alone of the second.
+    world.in_flight.clear(); // Only one voter receives the second.
     world.run(5_000);
     assert_eq!(world.chosen, [(0, Value::Noop), (1, batch(proposer, 2))].into());
-    assert!(world.noted("hole filled") > 0);
+    assert!(world.note_count("hole filled") > 0);
 }
 
 #[test]
 fn vote_for_a_lost_value_blocks_nothing() {
-    let (mut world, coordinator) = World::led(Setup::of(5));
-    let proposer = other(coordinator, &world);
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(5));
+    let proposer = non_coordinator(coordinator, &world);
     world.submit(proposer, 1);
-    // Only it has the value and votes; of that the coordinator hears.
-    world.settle_but(|from, to, message| matches!(message, Message::Propose { .. }) && from != to);
+    // Only the proposer has the value and votes for it, and the coordinator receives that vote.
+    world.settle_except(|from, to, message| matches!(message, Message::Propose { .. }) && from != to);
     world.crash(proposer, 0);
-    world.wires.clear();
+    world.in_flight.clear();
     world.run(5_000);
     world.submit(coordinator, 2);
     world.run(5_000);
-    assert_eq!(world.chosen.values().filter_map(Value::id).collect::<Vec<_>>(), [id(coordinator, 2)]);
+    assert_eq!(world.chosen.values().filter_map(Value::id).collect::<Vec<_>>(), [batch_id(coordinator, 2)]);
     assert!(world.nodes.iter().filter(|node| node.core.is_some()).all(|node| node.executed == world.decided()));
 }
 
 #[test]
-fn decision_known_only_to_a_dead_replica_is_found_again() {
-    let (mut world, coordinator) = World::led(Setup::of(5));
-    let proposer = other(coordinator, &world);
+fn decision_known_only_to_a_dead_replica_is_recovered() {
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(5));
+    let proposer = non_coordinator(coordinator, &world);
     world.submit(proposer, 1);
-    // All vote, and only the proposer hears of it and decides.
-    world.settle_but(|from, to, message| from != to && to != r(proposer) && !matches!(message, Message::Propose { .. }));
+    // All replicas vote, but only the proposer receives the votes and decides.
+    world.settle_except(|from, to, message| from != to && to != replica_id(proposer) && !matches!(message, Message::Propose { .. }));
     assert_eq!(world.decided(), 1);
-    world.wires.clear();
-    // The next coordinator hears that something is decided there, and never what.
+    world.in_flight.clear();
+    // The next coordinator learns that the slot is decided, but never its value.
     world.crash(coordinator, 0);
-    world.start(coordinator).expect("records that agree");
+    world.start(coordinator).expect("consistent records");
     let until = world.now + HEARTBEAT * 100;
-    while world.coordinator().is_none() && world.fire(until) {
-        world.settle_but(|_, _, message| matches!(message, Message::Learn(_)));
+    while world.coordinator().is_none() && world.fire_timer(until) {
+        world.settle_except(|_, _, message| matches!(message, Message::CatchUp(_)));
     }
-    assert!(world.coordinator().is_some_and(|leads| leads != proposer));
+    assert!(world.coordinator().is_some_and(|leader| leader != proposer));
     world.crash(proposer, 0);
-    world.wires.clear();
+    world.in_flight.clear();
     world.run(10_000);
     assert!(world.nodes.iter().filter(|node| node.core.is_some()).all(|node| node.executed == 1));
 }
 
 #[test]
-fn promises_and_votes_are_durable_before_answers() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let (proposer, voter) = (other(coordinator, &world), (coordinator + 2) % 3);
-    let of_voter = |world: &World| world.wires.iter().filter(|(from, ..)| *from == r(voter)).count();
-    world.nodes[voter].quick_disk = false;
-    let main = Ballot { round: world.ballot(voter), owner: r(coordinator) };
+fn promises_and_votes_are_durable_before_responses() {
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let (proposer, voter) = (non_coordinator(coordinator, &world), (coordinator + 2) % 3);
+    let sent_by_voter = |world: &World| world.in_flight.iter().filter(|(from, ..)| *from == replica_id(voter)).count();
+    world.nodes[voter].instant_sync = false;
+    let main = Ballot { round: world.ballot(voter), owner: replica_id(coordinator) };
     let odd = Ballot { round: main.round + 1, ..main };
     let next = Ballot { round: main.round + 2, ..main };
-    let asks = [
+    let requests = [
         (proposer, Message::Propose { ballot: main, fast: 0, slot: 0, value: batch(proposer, 1) }),
-        (coordinator, Message::Finish { ballot: odd, slot: 1 }),
+        (coordinator, Message::PrepareSlot { ballot: odd, slot: 1 }),
         (coordinator, Message::Accept { ballot: odd, slot: 2, value: batch(proposer, 3) }),
         (coordinator, Message::Prepare { ballot: next, from: 0 }),
         (coordinator, Message::Lead { ballot: next, fast: Some(3), progress: Progress { decided: 0, known: 0, floor: 0 } }),
     ];
-    for (from, message) in asks {
-        world.input(voter, Input::Receive { from: r(from), message: message.clone() });
-        assert_eq!(of_voter(&world), 0, "{message:?}");
+    for (from, message) in requests {
+        world.input(voter, Input::Receive { from: replica_id(from), message: message.clone() });
+        assert_eq!(sent_by_voter(&world), 0, "{message:?}");
         world.sync(voter);
-        assert!(of_voter(&world) > 0, "{message:?}");
-        world.wires.clear();
+        assert!(sent_by_voter(&world) > 0, "{message:?}");
+        world.in_flight.clear();
     }
-    // A proposal promises nothing.
+    // A proposal makes no promise, so it does not wait for the disk.
     world.submit(voter, 9);
-    assert_eq!(of_voter(&world), 3);
+    assert_eq!(sent_by_voter(&world), 3);
 }
 
 #[test]
-fn fast_rounds_never_open_without_the_overlap_of_o4() {
+fn fast_rounds_need_the_o4_quorum_intersection() {
     let rules = [
         QuorumRule::Weighted { weights: vec![2, 1, 1, 1] },
         QuorumRule::Counts { prepare: 3, accept: 2, fast: 2 },
@@ -243,82 +244,83 @@ fn fast_rounds_never_open_without_the_overlap_of_o4() {
     ];
     for rule in rules {
         let quorums = QuorumSystem { voters: ReplicaSet::first(4), rule };
-        let (mut world, coordinator) = World::led(Setup { quorums, ..Setup::of(4) });
-        let i = other(coordinator, &world);
+        let (mut world, coordinator) = World::with_coordinator(Setup { quorums, ..Setup::with_voters(4) });
+        let i = non_coordinator(coordinator, &world);
         world.submit(i, 1);
-        assert_eq!(world.nodes[i].refused, [(id(i, 1), Refusal::Redirect(Some(r(coordinator))))]);
+        assert_eq!(world.nodes[i].refused, [(batch_id(i, 1), Refusal::Redirect(Some(replica_id(coordinator))))]);
         world.input(coordinator, Input::Submit(batch(i, 1)));
         world.run(2_000);
-        assert_eq!((world.decided(), world.noted("classic decision"), world.noted("fast decision")), (1, 1, 0));
+        assert_eq!((world.decided(), world.note_count("classic decision"), world.note_count("fast decision")), (1, 1, 0));
         assert_eq!(world.detail(i, "fast from"), "-");
     }
-    let apart = QuorumRule::Counts { prepare: 1, accept: 3, fast: 4 };
-    let quorums = QuorumSystem { voters: ReplicaSet::first(4), rule: apart };
-    assert!(world::recover(&Setup { quorums, ..Setup::of(4) }, 0, Vec::new(), 0).is_err());
+    let disjoint = QuorumRule::Counts { prepare: 1, accept: 3, fast: 4 };
+    let quorums = QuorumSystem { voters: ReplicaSet::first(4), rule: disjoint };
+    assert!(world::recover(&Setup { quorums, ..Setup::with_voters(4) }, 0, Vec::new(), 0).is_err());
 }
 
 #[test]
 fn fast_round_closes_on_collisions_and_reopens() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let pair = [other(coordinator, &world), (coordinator + 2) % 3];
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let pair = [non_coordinator(coordinator, &world), (coordinator + 2) % 3];
     let mut collisions = 0;
-    while world.noted("fell back to classic") == 0 {
+    while world.note_count("fell back to classic") == 0 {
         collide(&mut world, pair, collisions);
         collisions += 1;
-        assert!(collisions < 12, "it need not wait for a heartbeat");
+        assert!(collisions < 12, "the fallback does not wait for a heartbeat");
     }
-    // What is under way then goes to the coordinator.
+    // Proposals that are in flight at that point are redirected to the coordinator.
     let refused: usize = pair.iter().map(|&i| world.nodes[i].refused.len()).sum();
     world.run(250);
     assert_eq!(world.detail(pair[0], "fast from"), "-");
     world.submit(pair[0], 100);
-    assert_eq!(world.nodes[pair[0]].refused.last(), Some(&(id(pair[0], 100), Refusal::Redirect(Some(r(coordinator))))));
+    assert_eq!(world.nodes[pair[0]].refused.last(), Some(&(batch_id(pair[0], 100), Refusal::Redirect(Some(replica_id(coordinator))))));
     world.run(5_000);
-    assert_eq!(world.noted("returned to fast"), 1);
-    let before = world.noted("fast decision");
+    assert_eq!(world.note_count("returned to fast"), 1);
+    let before = world.note_count("fast decision");
     world.submit(pair[0], 101);
     world.settle();
-    assert_eq!(world.noted("fast decision"), before + 1);
+    assert_eq!(world.note_count("fast decision"), before + 1);
     assert_eq!(world.chosen.values().filter_map(Value::id).count(), 2 * collisions as usize - refused + 1);
 }
 
 #[test]
 fn absent_replica_catches_up_by_log_and_snapshot() {
     for retained_bytes_max in [0, 1 << 20] {
-        let (mut world, coordinator) = World::led(Setup { retained_bytes_max, message_bytes_max: 100, ..Setup::of(4) });
-        let (i, away) = (other(coordinator, &world), (coordinator + 2) % 4);
-        world.isolate(&[away]);
+        let (mut world, coordinator) =
+            World::with_coordinator(Setup { retained_bytes_max, message_bytes_max: 100, ..Setup::with_voters(4) });
+        let (i, absent) = (non_coordinator(coordinator, &world), (coordinator + 2) % 4);
+        world.isolate(&[absent]);
         for number in 0..9 {
             world.submit(i, number);
             world.settle();
         }
-        for j in (0..4).filter(|&j| j != away) {
+        for j in (0..4).filter(|&j| j != absent) {
             world.compact(j);
         }
-        world.cut.clear();
-        // It is even the one that coordinates next: what it does not know is not voted on again.
+        world.cut_links.clear();
+        // The absent replica even becomes the next coordinator. The slots that it missed must not be voted on again.
         world.crash(coordinator, 0);
-        world.input(away, Input::Peer(r(coordinator), Health::Down));
+        world.input(absent, Input::Peer(replica_id(coordinator), Health::Down));
         world.run(500);
         for _ in 0..4 {
-            world.install(away);
+            world.install(absent);
             world.run(1_000);
         }
-        assert_eq!(world.nodes[away].executed, 9);
+        assert_eq!(world.nodes[absent].executed, 9);
         assert_eq!(world.decided(), 9);
-        assert_eq!(world.noted("state fetched for what is forgotten") > 0, retained_bytes_max == 0);
+        assert_eq!(world.note_count("snapshot fetched for compacted slots") > 0, retained_bytes_max == 0);
     }
 }
 
 #[test]
 fn read_covers_fast_votes_and_finishes_gaps() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let (writer, reader) = (other(coordinator, &world), (coordinator + 2) % 3);
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let (writer, reader) = (non_coordinator(coordinator, &world), (coordinator + 2) % 3);
     world.submit(writer, 1);
-    world.wires.clear();
+    world.in_flight.clear();
     world.submit(writer, 2);
     world.settle();
-    assert_eq!(world.decided(), 2, "the second is decided; the first was never heard of");
+    assert_eq!(world.decided(), 2, "the second is decided; the first was never received");
     let id = world.read(reader, 1);
     world.settle();
     assert_eq!(world.nodes[reader].reads, [(id, 2)]);
@@ -328,70 +330,70 @@ fn read_covers_fast_votes_and_finishes_gaps() {
 
 #[test]
 fn window_limits_each_origin() {
-    let (mut world, coordinator) = World::led(Setup { window_max: 2, ..Setup::of(3) });
-    let i = other(coordinator, &world);
+    let (mut world, coordinator) = World::with_coordinator(Setup { window_max: 2, ..Setup::with_voters(3) });
+    let i = non_coordinator(coordinator, &world);
     world.isolate(&[i]);
     for number in 0..4 {
         world.submit(i, number);
     }
-    assert_eq!(world.nodes[i].refused, [(id(i, 2), Refusal::Busy), (id(i, 3), Refusal::Busy)]);
-    world.cut.clear();
+    assert_eq!(world.nodes[i].refused, [(batch_id(i, 2), Refusal::Busy), (batch_id(i, 3), Refusal::Busy)]);
+    world.cut_links.clear();
     world.run(5_000);
     assert_eq!(world.chosen.values().filter_map(Value::id).count(), 2);
 }
 
 #[test]
-fn observer_takes_no_part() {
-    let (mut world, _) = World::led(Setup::of(3));
+fn observer_does_not_participate() {
+    let (mut world, _) = World::with_coordinator(Setup::with_voters(3));
     let mut setup = world.setup.clone();
     setup.quorums.voters = ReplicaSet(0b110);
     world.setup = setup;
-    world.start(0).expect("nothing contradicts itself");
+    world.start(0).expect("consistent records");
     world.submit(0, 1);
     world.read(0, 1);
     world.run(1_000);
-    assert_eq!(world.nodes[0].refused, [(id(0, 1), Refusal::Redirect(None))]);
-    assert!(world.nodes[0].timers.is_empty() && world.demanded.is_empty());
+    assert_eq!(world.nodes[0].refused, [(batch_id(0, 1), Refusal::Redirect(None))]);
+    assert!(world.nodes[0].timers.is_empty() && world.pending_reads.is_empty());
 }
 
 #[test]
 fn malformed_messages_have_no_effect() {
-    let (mut world, coordinator) = World::led(Setup::of(3));
-    let me = other(coordinator, &world);
+    let (mut world, coordinator) = World::with_coordinator(Setup::with_voters(3));
+    let me = non_coordinator(coordinator, &world);
     let before = world.nodes[me].core.clone();
     let numbers = [0, 1, 2, 3, 1 << 40, (1 << 62) - 1, 1 << 62, u64::MAX - 1, u64::MAX];
     for (round, slot) in numbers.iter().flat_map(|&round| numbers.iter().map(move |&slot| (round, slot))) {
-        for owner in [r(0), r(1), r(2), r(63)] {
+        for owner in [replica_id(0), replica_id(1), replica_id(2), replica_id(63)] {
             let ballot = Ballot { round, owner };
             let value = batch(0, 1);
-            let kept = Kept::Open { joined: ballot, vote: Some(Vote { ballot, value: value.clone() }) };
+            let state = StoredSlot::Open { promised: ballot, vote: Some(Vote { ballot, value: value.clone() }) };
             let messages = [
-                Message::Canvass { ballot },
-                Message::Canvassed { ballot, granted: true, round: slot },
+                Message::PreVote { ballot },
+                Message::PreVoteResponse { ballot, granted: true, round: slot },
                 Message::Prepare { ballot, from: slot },
-                Message::Promised { ballot, from: slot, below: slot, to: round, slots: vec![Reported { slot, kept }] },
-                Message::Refused { ballot },
+                Message::Promise { ballot, from: slot, below: slot, to: round, slots: vec![SlotReport { slot, state }] },
+                Message::Nack { ballot },
                 Message::Propose { ballot, fast: round, slot, value: value.clone() },
                 Message::Accept { ballot, slot, value: Value::Noop },
-                Message::Voted { ballot, slot, id: None },
-                Message::Finish { ballot, slot },
-                Message::Joined { ballot, slot, vote: Some(Vote { ballot, value: value.clone() }) },
+                Message::Accepted { ballot, slot, id: None },
+                Message::PrepareSlot { ballot, slot },
+                Message::PromiseSlot { ballot, slot, vote: Some(Vote { ballot, value: value.clone() }) },
                 Message::Lead { ballot, fast: Some(slot), progress: Progress { decided: 0, known: 0, floor: slot } },
-                Message::Followed { ballot, fast: Some(slot), progress: Progress { decided: 0, known: 0, floor: slot } },
-                Message::TakeOver { ballot },
-                Message::Echo { ballot },
-                Message::Learn(Learn::Ask { from: slot }),
-                Message::Learn(Learn::Told { first: slot.max(1 << 40), values: vec![Value::Noop; 2], decided: 0 }),
+                Message::LeadResponse { ballot, fast: Some(slot), progress: Progress { decided: 0, known: 0, floor: slot } },
+                Message::TimeoutNow { ballot },
+                Message::DiskProbe { ballot },
+                Message::CatchUp(CatchUp::Request { from: slot }),
+                Message::CatchUp(CatchUp::Decisions { first: slot.max(1 << 40), values: vec![Value::Noop; 2], decided: 0 }),
             ];
             for message in messages {
                 for at in [me, coordinator] {
-                    world.input(at, Input::Receive { from: r(0), message: message.clone() });
-                    world.input(at, Input::Receive { from: r(9), message: message.clone() });
+                    world.input(at, Input::Receive { from: replica_id(0), message: message.clone() });
+                    world.input(at, Input::Receive { from: replica_id(9), message: message.clone() });
                 }
-                world.wires.clear();
+                world.in_flight.clear();
             }
         }
     }
     let ballots = |core: &Option<FastPaxos>| core.as_ref().map(|core| core.inspect().ballot);
-    assert!(ballots(&world.nodes[me].core) >= ballots(&before), "nobody panicked, and promises grew at most");
+    assert!(ballots(&world.nodes[me].core) >= ballots(&before), "no replica panicked, and promises never decreased");
 }

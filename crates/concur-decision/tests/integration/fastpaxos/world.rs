@@ -1,42 +1,43 @@
-//! Fast Paxos in the common world: votes, seals, and a coordinator at rest. (Who coordinates a ballot is part of its name.)
+//! Fast Paxos helpers for the common world: votes, reconfiguration entries and an idle coordinator. A ballot includes the id of its
+//! coordinator.
 
-use crate::common::Cast;
+use crate::common::TestProtocol;
 use bytes::Bytes;
-use concur_core::{Ballot, Corrupt, Seal, Value};
+use concur_core::{Ballot, Corrupt, ReconfigEntry, Value};
 use concur_decision::fastpaxos::{FastPaxos, Record};
 use std::time::Duration;
 
-pub(crate) use crate::common::{HEARTBEAT, Setup, batch, id, r};
+pub(crate) use crate::common::{HEARTBEAT, Setup, batch, batch_id, replica_id};
 
 pub(crate) type World = crate::common::World<FastPaxos>;
 
-impl Cast for FastPaxos {
+impl TestProtocol for FastPaxos {
     const ELECTION: Duration = Duration::from_millis(400);
 
     fn votes(record: &Record) -> Vec<(u64, Ballot, Value)> {
         match record {
-            Record::Voted { slot, ballot, value, .. } => vec![(*slot, *ballot, value.clone())],
+            Record::Accepted { slot, ballot, value, .. } => vec![(*slot, *ballot, value.clone())],
             _ => Vec::new(),
         }
     }
 }
 
-pub(crate) fn seal(origin: usize, number: u64) -> Value {
-    Value::Seal(Seal { id: id(origin, number), body: Bytes::from_static(b"next") })
+pub(crate) fn reconfig_entry(origin: usize, number: u64) -> Value {
+    Value::Seal(ReconfigEntry { id: batch_id(origin, number), body: Bytes::from_static(b"next") })
 }
 
-/// A core on its own, from these records and this applied state.
+/// Recovers a standalone core from records and an applied state.
 pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: u64) -> Result<FastPaxos, Corrupt> {
     World::recover(setup, i, records, crate::common::mark(executed, ()))
 }
 
 impl World {
-    /// Replicas with a coordinator, which they found among themselves, whose ballot is open where that can be, and who are at rest.
-    pub(crate) fn led(setup: Setup) -> (Self, usize) {
+    /// Returns idle replicas that have elected a coordinator, whose ballot is open for fast rounds if the quorums allow it.
+    pub(crate) fn with_coordinator(setup: Setup) -> (Self, usize) {
         let mut world = Self::new(Setup { fresh: false, ..setup });
         world.run(3_000);
-        assert!(world.is_quiet(), "at rest");
-        let coordinator = world.coordinator().expect("somebody coordinates");
+        assert!(world.is_idle(), "the group is idle");
+        let coordinator = world.coordinator().expect("a coordinator");
         (world, coordinator)
     }
 

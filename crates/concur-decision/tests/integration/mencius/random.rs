@@ -1,9 +1,10 @@
 //! Random schedules of Mencius.
 
-use crate::common::Plan;
+use crate::common::SchedulePlan;
 use concur_decision::mencius::Mencius;
 
 #[test]
-fn random_schedules_keep_agreement_and_end_well() {
-    Plan { seeds: [150, 3_000], steps: 1_500, one_of: 1_000, rare: &["revocation renewed"] }.check::<Mencius>();
+fn random_schedules_are_safe_and_live() {
+    SchedulePlan { seeds: [150, 3_000], steps: 1_500, coverage_divisor: 1_000, rare_transitions: &["revocation renewed"] }
+        .check::<Mencius>();
 }

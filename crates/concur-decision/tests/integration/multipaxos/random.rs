@@ -1,9 +1,9 @@
 //! Random schedules of Multi-Paxos.
 
-use crate::common::Plan;
+use crate::common::SchedulePlan;
 use concur_decision::multipaxos::MultiPaxos;
 
 #[test]
-fn random_schedules_keep_agreement_and_end_well() {
-    Plan { seeds: [1_500, 1_500], steps: 500, one_of: 100, rare: &[] }.check::<MultiPaxos>();
+fn random_schedules_are_safe_and_live() {
+    SchedulePlan { seeds: [1_500, 1_500], steps: 500, coverage_divisor: 100, rare_transitions: &[] }.check::<MultiPaxos>();
 }

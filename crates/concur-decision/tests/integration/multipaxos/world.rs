@@ -1,16 +1,16 @@
-//! Multi-Paxos in the common world: promises and votes, quorums of two sizes, and what a ballot's leader does.
+//! Multi-Paxos helpers for the common world: promises and votes, flexible quorums, and leader control.
 
-use crate::common::Cast;
+use crate::common::TestProtocol;
 use concur_core::{Ballot, Corrupt, Input, Mark, QuorumRule, QuorumSystem, ReplicaSet, Value};
 use concur_decision::multipaxos::{Message, MultiPaxos, Record, Timer};
 
-pub(crate) use crate::common::{HEARTBEAT, Setup, batch, r};
+pub(crate) use crate::common::{HEARTBEAT, Setup, batch, replica_id};
 
 pub(crate) type World = crate::common::World<MultiPaxos>;
 
-impl Cast for MultiPaxos {
+impl TestProtocol for MultiPaxos {
     /// No client has a reply for a decision that no replica has applied.
-    fn demand(world: &World) -> u64 {
+    fn required_read_position(world: &World) -> u64 {
         world.executed
     }
 
@@ -25,40 +25,40 @@ impl Cast for MultiPaxos {
 }
 
 pub(crate) fn ballot(round: u64, owner: usize) -> Ballot {
-    Ballot { round, owner: r(owner) }
+    Ballot { round, owner: replica_id(owner) }
 }
 
-/// Quorums in which so many promise and so many vote.
-pub(crate) fn counts(voters: usize, prepare: usize, accept: usize) -> QuorumSystem {
+/// Quorums with the given sizes for phase 1 and phase 2.
+pub(crate) fn flexible_quorums(voters: usize, prepare: usize, accept: usize) -> QuorumSystem {
     QuorumSystem { voters: ReplicaSet::first(voters), rule: QuorumRule::Counts { prepare, accept, fast: voters } }
 }
 
-/// What a replica has persisted that promised this ballot, and voted in these slots at these ballots for batches of these numbers.
+/// The records of a replica that promised `promised` and cast `votes`, each given as slot, ballot and batch number.
 pub(crate) fn records(promised: Ballot, votes: &[(u64, Ballot, u64)]) -> Vec<Record> {
     let mut votes = votes.to_vec();
     votes.sort_by_key(|&(_, ballot, _)| ballot);
-    let each = votes.into_iter().flat_map(|(slot, ballot, number)| {
+    let vote_records = votes.into_iter().flat_map(|(slot, ballot, number)| {
         [Record::Promised { ballot }, Record::Accepted { ballot, first: slot, values: vec![batch(0, number)] }]
     });
-    each.chain([Record::Promised { ballot: promised }]).collect()
+    vote_records.chain([Record::Promised { ballot: promised }]).collect()
 }
 
 pub(crate) fn mark(executed: u64) -> Mark<()> {
     crate::common::mark(executed, ())
 }
 
-/// A core on its own, from these records and this applied state.
+/// Recovers a standalone core from records and an applied state.
 pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: u64) -> Result<MultiPaxos, Corrupt> {
     World::recover(setup, i, records, mark(executed))
 }
 
 impl World {
-    /// Delivers in order until the next message is such a one; what comes from oneself goes first.
+    /// Delivers messages in order, holding back those that match `stop`. A replica's messages to itself are never held.
     pub(crate) fn settle_until(&mut self, stop: impl Fn(&Message) -> bool) {
-        self.settle_but(|from, to, message| from != to && stop(message));
+        self.settle_except(|from, to, message| from != to && stop(message));
     }
 
-    /// The election timer of replica `i` expires, and no other.
+    /// Fires only the election timer of replica `i`.
     pub(crate) fn campaign(&mut self, i: usize) {
         self.now = self.now + MultiPaxos::ELECTION * 3;
         self.input(i, Input::Expired(Timer::Election));
@@ -72,8 +72,8 @@ impl World {
         self.inspect(i).ballot
     }
 
-    /// What was decided, by the numbers of the batches; 0 is a no-op.
-    pub(crate) fn numbers(&self) -> Vec<u64> {
+    /// The batch numbers of the decided values; 0 is a no-op.
+    pub(crate) fn decided_batch_numbers(&self) -> Vec<u64> {
         self.chosen.values().map(|value| value.id().map_or(0, |id| id.number)).collect()
     }
 }

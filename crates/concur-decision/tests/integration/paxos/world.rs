@@ -1,5 +1,5 @@
-//! A small deterministic world for the cores of classic Paxos: links with fixed delays, disks that stall, and crashes that lose what was
-//! not durable. It checks that no two replicas decide differently. The simulator adds encoded bytes, applied state and random faults.
+//! A small deterministic world for classic Paxos cores, with fixed link delays, disks that stall, and crashes that lose unsynced records.
+//! It checks that no two replicas decide differently. The simulator adds encoded bytes, applied state and random faults.
 
 use bytes::Bytes;
 use concur_core::*;
@@ -11,16 +11,16 @@ use std::time::Duration;
 pub(crate) const ELECTION: Duration = Duration::from_millis(1000);
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 
-pub(crate) fn r(n: usize) -> ReplicaId {
+pub(crate) fn replica_id(n: usize) -> ReplicaId {
     ReplicaId(n as u8)
 }
 
 pub(crate) fn ballot(round: u64, owner: usize) -> Ballot {
-    Ballot { round, owner: r(owner) }
+    Ballot { round, owner: replica_id(owner) }
 }
 
 pub(crate) fn batch(origin: usize, number: u64) -> Value {
-    let id = BatchId { origin: r(origin), boot: BootCount(1), number };
+    let id = BatchId { origin: replica_id(origin), boot: BootCount(1), number };
     Value::Batch(Batch { id, logged_ms: 0, footprint: Footprint::Everything, commands: Bytes::from_static(b"put") })
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn config(voters: usize, me: usize) -> Config {
     Config {
         group: GroupId(1),
         epoch: Epoch(0),
-        me: r(me),
+        me: replica_id(me),
         quorums: Paxos::quorums(ReplicaSet::first(voters)),
         heartbeat: HEARTBEAT,
         election: ELECTION,
@@ -43,16 +43,16 @@ pub(crate) fn boot(records: Vec<Record>, below: u64) -> Boot<Paxos> {
     Boot { fresh: records.is_empty(), records, mark, first: None, boot: BootCount(1) }
 }
 
-/// One core by itself, and what it asks for.
-pub(crate) struct Alone {
+/// A single core with its context, stepped by hand.
+pub(crate) struct SingleCore {
     pub(crate) core: Paxos,
     pub(crate) cx: Context<Paxos>,
 }
 
-impl Alone {
+impl SingleCore {
     pub(crate) fn new(config: Config, boot: Boot<Paxos>) -> Self {
         let mut cx = Context::new(Time::from_millis(1000), Rng::new(1), Arc::new(config));
-        let core = Paxos::recover(boot, &mut cx).expect("sound records");
+        let core = Paxos::recover(boot, &mut cx).expect("valid records");
         cx.take_effects();
         Self { core, cx }
     }
@@ -62,13 +62,13 @@ impl Alone {
         self.cx.take_effects()
     }
 
-    pub(crate) fn hear(&mut self, from: usize, message: Message) -> Vec<Effect<Paxos>> {
-        self.step(Input::Receive { from: r(from), message })
+    pub(crate) fn receive(&mut self, from: usize, message: Message) -> Vec<Effect<Paxos>> {
+        self.step(Input::Receive { from: replica_id(from), message })
     }
 
-    /// What it sends when it hears something.
-    pub(crate) fn answers(&mut self, from: usize, message: Message) -> Vec<Message> {
-        sent(&self.hear(from, message))
+    /// Delivers a message, and returns the messages sent in response.
+    pub(crate) fn responses_to(&mut self, from: usize, message: Message) -> Vec<Message> {
+        sent(&self.receive(from, message))
     }
 }
 
@@ -83,12 +83,12 @@ pub(crate) fn sent(effects: &[Effect<Paxos>]) -> Vec<Message> {
 pub(crate) struct World {
     pub(crate) now: Time,
     pub(crate) nodes: Vec<Node>,
-    wires: BTreeMap<(Time, u64), (ReplicaId, ReplicaId, Message)>,
+    in_flight: BTreeMap<(Time, u64), (ReplicaId, ReplicaId, Message)>,
     sent: u64,
-    /// How long a message takes.
+    /// The delay of each link.
     pub(crate) delay: fn(ReplicaId, ReplicaId) -> Duration,
-    /// Who cannot be reached.
-    pub(crate) cut: BTreeSet<ReplicaId>,
+    /// The replicas that cannot be reached.
+    pub(crate) isolated: BTreeSet<ReplicaId>,
     pub(crate) chosen: BTreeMap<u64, Value>,
     pub(crate) notes: BTreeMap<&'static str, u64>,
 }
@@ -119,10 +119,10 @@ impl World {
         let mut world = Self {
             now: Time::from_millis(10_000),
             nodes: (0..voters).map(node).collect(),
-            wires: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sent: 0,
             delay: |_, _| Duration::from_millis(1),
-            cut: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             chosen: BTreeMap::new(),
             notes: BTreeMap::new(),
         };
@@ -135,14 +135,14 @@ impl World {
         node.core = None;
         node.timers.clear();
         node.disk.crash(0);
-        self.wires.retain(|_, (from, to, _)| *from != r(i) || *to != r(i));
+        self.in_flight.retain(|_, (from, to, _)| *from != replica_id(i) || *to != replica_id(i));
     }
 
     pub(crate) fn restart(&mut self, i: usize) {
         let node = &mut self.nodes[i];
         node.cx = Context::new(self.now, Rng::new(self.sent), node.cx.config.clone());
-        node.core = Some(Paxos::recover(boot(node.disk.durable.clone(), 0), &mut node.cx).expect("sound records"));
-        self.perform(i);
+        node.core = Some(Paxos::recover(boot(node.disk.durable.clone(), 0), &mut node.cx).expect("valid records"));
+        self.perform_effects(i);
     }
 
     pub(crate) fn step(&mut self, i: usize, input: Input<Paxos>) {
@@ -150,14 +150,14 @@ impl World {
         let Some(core) = &mut node.core else { return };
         node.cx.now = self.now;
         core.step(input, &mut node.cx);
-        self.perform(i);
+        self.perform_effects(i);
     }
 
     pub(crate) fn submit(&mut self, i: usize, number: u64) {
         self.step(i, Input::Submit(batch(i, number)));
     }
 
-    fn perform(&mut self, i: usize) {
+    fn perform_effects(&mut self, i: usize) {
         let effects = self.nodes[i].cx.take_effects();
         let voters = self.nodes[i].cx.config.voters();
         for effect in effects {
@@ -183,41 +183,41 @@ impl World {
         if !self.nodes[i].stalled {
             self.nodes[i].disk.sync();
         }
-        self.release(i);
+        self.release_messages(i);
     }
 
-    /// Sends what waits for the disk no longer.
-    fn release(&mut self, i: usize) {
-        for (to, message) in self.nodes[i].disk.leaving() {
+    /// Sends the messages whose records are now durable.
+    fn release_messages(&mut self, i: usize) {
+        for (to, message) in self.nodes[i].disk.take_sendable() {
             for to in to.iter() {
-                let takes = if to == r(i) { Duration::ZERO } else { (self.delay)(r(i), to) };
+                let latency = if to == replica_id(i) { Duration::ZERO } else { (self.delay)(replica_id(i), to) };
                 self.sent += 1;
-                self.wires.insert((self.now + takes, self.sent), (r(i), to, message.clone()));
+                self.in_flight.insert((self.now + latency, self.sent), (replica_id(i), to, message.clone()));
             }
         }
     }
 
-    /// A stalled disk goes on.
+    /// Resumes a stalled disk.
     pub(crate) fn sync(&mut self, i: usize) {
         let node = &mut self.nodes[i];
         node.stalled = false;
         node.disk.sync();
-        self.release(i);
+        self.release_messages(i);
     }
 
-    /// Lets so much time pass.
+    /// Advances the world by `time`.
     pub(crate) fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let wire = self.wires.first_key_value().map(|(&(at, _), _)| at);
+            let next_delivery = self.in_flight.first_key_value().map(|(&(at, _), _)| at);
             let timers = self.nodes.iter().enumerate().flat_map(|(i, node)| node.timers.iter().map(move |(&timer, &at)| (at, i, timer)));
             let timer = timers.min();
-            let next = wire.into_iter().chain(timer.map(|(at, ..)| at)).min();
+            let next = next_delivery.into_iter().chain(timer.map(|(at, ..)| at)).min();
             let Some(next) = next.filter(|&at| at <= end) else { break };
             self.now = self.now.max(next);
-            if wire == Some(next) {
-                let (_, (from, to, message)) = self.wires.pop_first().expect("looked at above");
-                if from == to || !(self.cut.contains(&from) || self.cut.contains(&to)) {
+            if next_delivery == Some(next) {
+                let (_, (from, to, message)) = self.in_flight.pop_first().expect("checked above");
+                if from == to || !(self.isolated.contains(&from) || self.isolated.contains(&to)) {
                     self.step(usize::from(to.0), Input::Receive { from, message });
                 }
             } else if let Some((_, i, timer)) = timer {
@@ -228,7 +228,7 @@ impl World {
         self.now = end;
     }
 
-    /// How often a batch was decided.
+    /// The number of slots in which a batch was decided.
     pub(crate) fn times_decided(&self, value: &Value) -> usize {
         self.chosen.values().filter(|chosen| *chosen == value).count()
     }

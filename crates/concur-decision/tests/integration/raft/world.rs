@@ -1,43 +1,43 @@
-//! Raft in the common world: logs by their terms, and what a term's leader does.
+//! Raft helpers for the common world: logs described by their terms, and leader control.
 
-use crate::common::Cast;
+use crate::common::TestProtocol;
 use concur_core::{Corrupt, Input, Mark, Protocol};
-use concur_decision::raft::{Entry, Message, Point, Raft, Record, Term, Timer};
+use concur_decision::raft::{Entry, LogPosition, Message, Raft, Record, Term, Timer};
 use std::sync::Arc;
 
-pub(crate) use crate::common::{HEARTBEAT, Setup, batch, r};
+pub(crate) use crate::common::{HEARTBEAT, Setup, batch, replica_id};
 
 pub(crate) type World = crate::common::World<Raft>;
 
-impl Cast for Raft {}
+impl TestProtocol for Raft {}
 
-/// Entries of these terms; what they hold tells position and term.
+/// Creates entries with these terms. Each value encodes its position and term.
 pub(crate) fn entries(terms: &[u64]) -> Vec<Entry> {
     let entry = |(at, &term): (usize, &u64)| Entry { term: Term(term), value: Arc::new(batch(0, term * 1000 + at as u64)) };
     terms.iter().enumerate().map(entry).collect()
 }
 
-/// What a replica in this term, with a log of these terms, has persisted.
+/// The records of a replica in `term` whose log has entries with `terms`.
 pub(crate) fn records(term: u64, terms: &[u64]) -> Vec<Record> {
-    vec![Record::Ballot { term: Term(term), vote: None }, Record::Append { at: 0, entries: entries(terms) }]
+    vec![Record::HardState { term: Term(term), vote: None }, Record::Append { at: 0, entries: entries(terms) }]
 }
 
-pub(crate) fn mark(point: Point) -> Mark<Term> {
+pub(crate) fn mark(point: LogPosition) -> Mark<Term> {
     crate::common::mark(point.length, point.term)
 }
 
-/// A core on its own, from these records and this applied state.
-pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: Point) -> Result<Raft, Corrupt> {
+/// Recovers a standalone core from records and an applied state.
+pub(crate) fn recover(setup: &Setup, i: usize, records: Vec<Record>, executed: LogPosition) -> Result<Raft, Corrupt> {
     World::recover(setup, i, records, mark(executed))
 }
 
 impl World {
-    /// Delivers in order until the next message is such a one; what comes from oneself goes first.
+    /// Delivers messages in order, holding back those that match `stop`. A replica's messages to itself are never held.
     pub(crate) fn settle_until(&mut self, stop: impl Fn(&Message) -> bool) {
-        self.settle_but(|from, to, message| from != to && stop(message));
+        self.settle_except(|from, to, message| from != to && stop(message));
     }
 
-    /// The election timer of replica `i` expires, and no other.
+    /// Fires only the election timer of replica `i`.
     pub(crate) fn campaign(&mut self, i: usize) {
         self.now = self.now + Raft::ELECTION * 3;
         self.input(i, Input::Expired(Timer::Election));
@@ -51,13 +51,13 @@ impl World {
         self.inspect(i).ballot
     }
 
-    /// The terms of the log, as far as it is kept.
+    /// The terms of the retained log entries.
     pub(crate) fn log(&self, i: usize) -> Vec<u64> {
         let records = self.nodes[i].core.as_ref().expect("running").checkpoint();
-        let each = records.iter().flat_map(|record| match record {
+        let terms_per_record = records.iter().flat_map(|record| match record {
             Record::Append { entries, .. } => entries.iter().map(|entry| entry.term.0).collect(),
             _ => Vec::new(),
         });
-        each.collect()
+        terms_per_record.collect()
     }
 }

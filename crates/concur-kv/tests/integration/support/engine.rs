@@ -1,21 +1,21 @@
-//! An engine in memory, for stores that read their image.
+//! An in-memory engine, for stores that read their stored state.
 
 use bytes::Bytes;
-use concur_core::{Change, Corrupt, StoredImage};
+use concur_core::{Change, Corrupt, StoredState};
 use concur_kv::Kv;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 #[derive(Debug, Default)]
-pub struct Engine {
+pub struct TestEngine {
     pub entries: Mutex<BTreeMap<Bytes, Bytes>>,
     pub cache_bytes_max: usize,
     pub scanned_bytes: Mutex<usize>,
-    pub index: Option<Arc<Engine>>,
+    pub index: Option<Arc<TestEngine>>,
     pub index_entries_min: u64,
 }
 
-impl Engine {
+impl TestEngine {
     pub fn write(&self, changes: Vec<Change>) {
         let mut entries = self.entries.lock().unwrap();
         for Change { key, value } in changes {
@@ -25,7 +25,7 @@ impl Engine {
     }
 }
 
-impl StoredImage for Engine {
+impl StoredState for TestEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt> {
         Ok(self.entries.lock().unwrap().get(key).cloned())
     }
@@ -43,7 +43,7 @@ impl StoredImage for Engine {
         Ok(())
     }
 
-    fn index(&self) -> Option<Arc<dyn StoredImage>> {
+    fn index(&self) -> Option<Arc<dyn StoredState>> {
         self.index.clone().map(|index| index as _)
     }
 
@@ -57,7 +57,7 @@ impl StoredImage for Engine {
 }
 
 pub fn assert_same(cold: &Kv, hot: &Kv) {
-    assert!(cold.image().eq(hot.image()));
+    assert!(cold.state_entries().eq(hot.state_entries()));
     let (from, to) = (hot.compacted(), hot.revision());
     let Ok(expected) = hot.history(from, to) else { return };
     let expected: Vec<_> = expected.collect();

@@ -1,5 +1,5 @@
-//! Short ways to write requests, and random ones.
-#![allow(dead_code, unreachable_pub, reason = "each test file uses what it needs")]
+//! Request builders and a random command generator.
+#![allow(dead_code, unreachable_pub, reason = "each test file uses a subset")]
 
 pub mod engine;
 
@@ -27,19 +27,19 @@ pub fn compare(key: &str, relation: Relation, target: Target) -> Compare {
     Compare { key: bytes(key), range_end: Bytes::new(), relation, target }
 }
 
-pub fn then(success: Vec<Op>) -> Txn {
+pub fn txn_of(success: Vec<Op>) -> Txn {
     Txn { success, ..Txn::default() }
 }
 
-/// A command that changes nothing but how far a compaction has come.
-pub fn idle() -> Command {
+/// A command whose only effect is to advance a pending compaction.
+pub fn no_op() -> Command {
     Command::LeaseRenew { ids: vec![] }
 }
 
-/// A store to type commands at; everything happens at time 0 unless said otherwise.
-pub struct Shell(pub Kv);
+/// A store with convenience methods for tests. Commands run at time 0 unless a time is given.
+pub struct TestStore(pub Kv);
 
-impl Shell {
+impl TestStore {
     pub fn new() -> Self {
         Self(Kv::new(Config::default()))
     }
@@ -49,21 +49,21 @@ impl Shell {
     }
 
     pub fn run(&mut self, command: Command) -> Reply {
-        self.at(0, command)
+        self.run_at(0, command)
     }
 
-    pub fn at(&mut self, time_ms: u64, command: Command) -> Reply {
+    pub fn run_at(&mut self, time_ms: u64, command: Command) -> Reply {
         self.0.execute(&command, time_ms)
     }
 
-    pub fn refused(&mut self, command: Command) -> KvError {
+    pub fn expect_rejected(&mut self, command: Command) -> KvError {
         let digest = self.0.digest();
         match self.run(command) {
             Reply::Refused(error) => {
-                assert_eq!(self.0.digest(), digest, "a refusal changes nothing");
+                assert_eq!(self.0.digest(), digest, "a rejected command changes nothing");
                 error
             }
-            reply => panic!("not refused: {reply:?}"),
+            reply => panic!("not rejected: {reply:?}"),
         }
     }
 
@@ -74,7 +74,7 @@ impl Shell {
         }
     }
 
-    /// Puts and gives the revision.
+    /// Puts a value and returns the revision.
     pub fn set(&mut self, key: &str, value: &str) -> i64 {
         self.put(put(key, value)).revision.0
     }
@@ -98,40 +98,40 @@ impl Shell {
     }
 
     pub fn grant(&mut self, id: i64, ttl_s: i64, time_ms: u64) -> Reply {
-        self.at(time_ms, Command::LeaseGrant { id: LeaseId(id), ttl_s })
+        self.run_at(time_ms, Command::LeaseGrant { id: LeaseId(id), ttl_s })
     }
 
     pub fn range(&self, query: RangeQuery) -> RangeAnswer {
         self.0.range(&query).unwrap()
     }
 
-    /// `key=value` of everything in a range.
-    pub fn show(&self, query: RangeQuery) -> String {
+    /// Formats a range as `key=value` pairs.
+    pub fn format_range(&self, query: RangeQuery) -> String {
         let show = |kv: &KeyValue| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii());
         self.range(query).kvs.iter().map(show).collect::<Vec<_>>().join(" ")
     }
 
-    /// What changed from a revision on: `revision:+key` for a put, `revision:-key` for a delete.
+    /// Formats the changes from a revision on: `revision:+key` for a put, `revision:-key` for a delete.
     pub fn history(&self, from: i64) -> String {
-        let mut shown = Vec::new();
+        let mut lines = Vec::new();
         for changes in self.0.history(Revision(from), Revision(i64::MAX - 1)).unwrap() {
             for record in changes.records {
                 assert_eq!(record.revision(), changes.revision);
                 let sign = if record.is_delete() { '-' } else { '+' };
-                shown.push(format!("{}:{sign}{}", changes.revision, record.key().escape_ascii()));
+                lines.push(format!("{}:{sign}{}", changes.revision, record.key().escape_ascii()));
             }
         }
-        shown.join(" ")
+        lines.join(" ")
     }
 }
 
-/// Random commands over few keys, so that they meet.
-pub struct Generator {
+/// Generates random commands over a few keys, so that they conflict.
+pub struct CommandGenerator {
     pub rng: Rng,
     pub keys: u64,
 }
 
-impl Generator {
+impl CommandGenerator {
     pub fn new(seed: u64) -> Self {
         Self { rng: Rng::new(seed), keys: 6 }
     }
@@ -140,7 +140,7 @@ impl Generator {
         bytes(&format!("k{}", self.rng.below(self.keys)))
     }
 
-    fn end(&mut self) -> Bytes {
+    fn range_end(&mut self) -> Bytes {
         match self.rng.below(4) {
             0 => bytes("\0"),
             1 => self.key(),
@@ -175,14 +175,14 @@ impl Generator {
     }
 
     pub fn delete(&mut self) -> DeleteRange {
-        DeleteRange { key: self.key(), range_end: self.end(), prev_kv: self.rng.chance(500_000) }
+        DeleteRange { key: self.key(), range_end: self.range_end(), prev_kv: self.rng.chance(500_000) }
     }
 
     pub fn range(&mut self, current: Revision) -> RangeQuery {
         let filter = |this: &mut Self| if this.rng.chance(100_000) { this.revision(current) } else { Revision(0) };
         RangeQuery {
             key: self.key(),
-            range_end: self.end(),
+            range_end: self.range_end(),
             limit: self.rng.below(4) as i64 - 1,
             revision: self.revision(current),
             sort_order: [SortOrder::None, SortOrder::Ascend, SortOrder::Descend][self.rng.below(3) as usize],
@@ -207,7 +207,7 @@ impl Generator {
             3 => Target::Lease(LeaseId(n)),
             _ => Target::Value(bytes(&format!("v{}", self.rng.below(100)))),
         };
-        Compare { key: self.key(), range_end: self.end(), relation: relations[self.rng.below(4) as usize], target }
+        Compare { key: self.key(), range_end: self.range_end(), relation: relations[self.rng.below(4) as usize], target }
     }
 
     pub fn txn(&mut self, current: Revision, depth: u64) -> Txn {

@@ -1,4 +1,4 @@
-//! Which path is which call, as etcd's API has it. The streamed range has none there; the one it has here is ours.
+//! Maps gateway paths to gRPC methods, as etcd does. The path of `RangeStream` is Concur's own, because etcd has none.
 
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::sync::LazyLock;
@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 /// The descriptors of all services.
 static POOL: LazyLock<Option<DescriptorPool>> = LazyLock::new(|| DescriptorPool::decode(concur_proto::DESCRIPTORS).ok());
 
-/// A call: where gRPC has it, and its messages.
-pub(super) struct Call {
+/// A gRPC method's path and message types.
+pub(super) struct Route {
     pub(super) path: String,
     pub(super) input: MessageDescriptor,
     pub(super) output: MessageDescriptor,
@@ -15,12 +15,12 @@ pub(super) struct Call {
     pub(super) server_streams: bool,
 }
 
-/// The call of a path.
-pub(super) fn find(path: &str) -> Option<Call> {
+/// Looks up the method for a gateway path.
+pub(super) fn find_route(path: &str) -> Option<Route> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
-    let (_, service, method) = PATHS.iter().find(|(known, ..)| *known == path)?;
+    let (_, service, method) = PATHS.iter().find(|(candidate, ..)| *candidate == path)?;
     let found = POOL.as_ref()?.get_service_by_name(service)?.methods().find(|found| found.name() == *method)?;
-    Some(Call {
+    Some(Route {
         path: format!("/{service}/{method}"),
         input: found.input(),
         output: found.output(),
@@ -100,17 +100,17 @@ mod tests {
     #[test]
     fn every_call_has_a_path_and_every_path_a_call() {
         for (path, service, method) in PATHS {
-            assert!(find(&format!("/v3/{path}")).is_some_and(|call| call.path == format!("/{service}/{method}")), "{path}");
+            assert!(find_route(&format!("/v3/{path}")).is_some_and(|call| call.path == format!("/{service}/{method}")), "{path}");
         }
-        let named: BTreeSet<String> = PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
+        let routed: BTreeSet<String> = PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
         let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, ELECTION, "etcdserverpb.Watch"];
         for service in services {
             let service = POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
             for method in service.methods() {
                 let name = format!("{}/{}", service.full_name(), method.name());
-                assert!(named.contains(&name), "{name}");
+                assert!(routed.contains(&name), "{name}");
             }
         }
-        assert!(find("/v3/kv/nothing").is_none() && find("/v2/keys").is_none());
+        assert!(find_route("/v3/kv/nothing").is_none() && find_route("/v2/keys").is_none());
     }
 }

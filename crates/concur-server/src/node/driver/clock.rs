@@ -1,4 +1,4 @@
-//! The clocks of a node, and the other nodes that it reaches.
+//! A node's clocks, and the set of nodes that it is connected to.
 
 use concur_core::Time;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A monotonic clock from now on.
+    /// Starts a monotonic clock at zero.
     pub(crate) fn start() -> Self {
         Self { origin: Instant::now() }
     }
@@ -24,14 +24,14 @@ impl Clock {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The instant of a time, or `latest` if that is earlier.
-    pub(crate) fn at_most(&self, time: Time, latest: Instant) -> Instant {
+    /// Converts `time` to an instant, capped at `latest`.
+    pub(crate) fn instant_capped(&self, time: Time, latest: Instant) -> Instant {
         self.origin.checked_add(Duration::from_nanos(time.0)).map_or(latest, |at| at.min(latest))
     }
 }
 
-/// The other nodes that can be reached.
+/// The other nodes that are currently reachable.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Nodes {
+pub(crate) struct ConnectedNodes {
     pub(crate) connected: BTreeSet<u64>,
 }

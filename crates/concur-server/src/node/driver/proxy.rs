@@ -1,11 +1,11 @@
-//! The queues between the host and the driver of a further thread: [`Proxy`] is the driver's end, [`GroupThread`] the host's.
+//! The queues between the host and the driver of an additional thread. [`Proxy`] is the driver's end and [`GroupThread`] is the host's.
 //!
-//! Reports travel in batches. A driver whose batch has records waits for the sync, as if it had written them itself, and what comes
-//! meanwhile is its next batch. The host writes the batches of all threads in one frame.
+//! Reports are sent in batches. If a batch contains records, the driver waits for the sync as if it had written them itself, and events
+//! that arrive meanwhile form its next batch. The host writes the batches of all threads in one frame.
 //!
-//! Neither queue loses anything, and the host never waits for a driver that runs, so the two cannot wait for each other.
+//! Neither queue drops messages, and the host never blocks on a running driver, so the two cannot deadlock.
 
-use super::exchange::{Notice, Report};
+use super::host_messages::{Notice, Report};
 use crate::node::error::{NodeError, io};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,31 +13,31 @@ use std::task::{Context, Poll, Waker};
 use std::thread::JoinHandle;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Batches of one thread that may wait for the host. With more, the driver waits.
+/// The maximum number of queued batches per thread. When the queue is full, the driver waits.
 const BATCHES_MAX: usize = 16;
-/// While notices of so many bytes wait for a driver, the host takes nothing from peers: more waits in the sockets.
+/// While this many bytes of notices are queued for a driver, the host stops reading from peers, which applies backpressure to the sockets.
 const NOTICE_BYTES_MAX: usize = 16 << 20;
 
 type Thread = JoinHandle<Result<(), NodeError>>;
 
-/// What a driver reported between two flushes.
-pub(super) struct Batch {
+/// The reports of one driver between two flushes.
+pub(super) struct ReportBatch {
     pub(super) reports: Vec<Report>,
-    /// Lets the driver go on, if it waits for records.
+    /// Releases the driver, if it is waiting for its records to be flushed.
     pub(super) flushed: Option<oneshot::Sender<()>>,
 }
 
-/// The host, to the driver of a further thread.
+/// The interface to the host for the driver of an additional thread.
 pub(crate) struct Proxy {
     mailbox: Arc<Mailbox>,
-    /// Taken from the mailbox only between turns, so that busy peers cannot keep a turn going.
+    /// Refilled from the mailbox only between iterations, so that busy peers cannot prolong an iteration.
     notices: VecDeque<Notice>,
     reports: Vec<Report>,
-    batches: mpsc::Sender<Batch>,
+    batches: mpsc::Sender<ReportBatch>,
 }
 
 impl Proxy {
-    /// Takes the notices that wait; returns whether there are any.
+    /// Takes the pending notices. Returns whether there are any.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         self.mailbox.take(cx, &mut self.notices);
         !self.notices.is_empty()
@@ -51,43 +51,45 @@ impl Proxy {
         self.reports.push(report);
     }
 
-    /// Hands the reports to the host. If records are among them, waits until it has flushed the log.
+    /// Sends the reports to the host. If they include records, waits until the host has flushed the log.
     pub(super) async fn flush(&mut self) -> Result<(), NodeError> {
         if self.reports.is_empty() {
             return Ok(());
         }
-        let gone = || io("the node's first thread has stopped")(std::io::ErrorKind::BrokenPipe.into());
+        let host_stopped = || io("the node's first thread has stopped")(std::io::ErrorKind::BrokenPipe.into());
         let reports = std::mem::take(&mut self.reports);
-        let (flushed, waits) = reports.iter().any(|report| matches!(report, Report::Through(..))).then(oneshot::channel).unzip();
-        self.batches.send(Batch { reports, flushed }).await.map_err(|_| gone())?;
-        match waits {
-            Some(flushed) => flushed.await.map_err(|_| gone()),
+        let (flushed, flush_receiver) =
+            reports.iter().any(|report| matches!(report, Report::LastTicket(..))).then(oneshot::channel).unzip();
+        self.batches.send(ReportBatch { reports, flushed }).await.map_err(|_| host_stopped())?;
+        match flush_receiver {
+            Some(flushed) => flushed.await.map_err(|_| host_stopped()),
             None => Ok(()),
         }
     }
 }
 
-/// A further thread, to the host. Dropping it ends the thread at its next wait, and waits for that.
+/// The host's handle to an additional thread. Dropping it stops the thread at its next await and joins it.
 pub(crate) struct GroupThread {
     mailbox: Arc<Mailbox>,
-    batches: mpsc::Receiver<Batch>,
-    /// `None` once the thread has ended.
+    batches: mpsc::Receiver<ReportBatch>,
+    /// `None` once the thread has exited.
     running: Option<(watch::Sender<()>, Thread)>,
 }
 
 impl GroupThread {
-    /// Starts a thread. The receiver that `run` gets changes when it is to begin, and closes when it is to end at once.
+    /// Spawns a thread. The receiver passed to `run` changes when the thread should start, and closes when it must exit immediately.
     pub(super) fn spawn(
         name: String,
         run: impl FnOnce(Proxy, watch::Receiver<()>) -> Result<(), NodeError> + Send + 'static,
     ) -> std::io::Result<Self> {
-        let (mailbox, (sender, batches), (begin, begun)) = (Arc::<Mailbox>::default(), mpsc::channel(BATCHES_MAX), watch::channel(()));
+        let (mailbox, (sender, batches), (begin, start_signal)) =
+            (Arc::<Mailbox>::default(), mpsc::channel(BATCHES_MAX), watch::channel(()));
         let proxy = Proxy { mailbox: mailbox.clone(), notices: VecDeque::new(), reports: Vec::new(), batches: sender };
-        let thread = std::thread::Builder::new().name(name).spawn(move || run(proxy, begun))?;
+        let thread = std::thread::Builder::new().name(name).spawn(move || run(proxy, start_signal))?;
         Ok(Self { mailbox, batches, running: Some((begin, thread)) })
     }
 
-    /// Lets the driver take its first turn.
+    /// Lets the driver start its event loop.
     pub(super) fn begin(&self) {
         self.running.iter().for_each(|(begin, _)| begin.send_replace(()));
     }
@@ -98,13 +100,14 @@ impl GroupThread {
         }
     }
 
-    /// Whether the driver keeps up with its notices. If not, the task is woken when it has taken them.
-    pub(super) fn has_room(&self, cx: &mut Context<'_>) -> bool {
-        self.mailbox.has_room(cx)
+    /// Whether the driver is keeping up with its notices. If not, the task is woken once the driver has taken them.
+    pub(super) fn has_capacity(&self, cx: &mut Context<'_>) -> bool {
+        self.mailbox.has_capacity(cx)
     }
 
-    /// Appends the batches that wait. Returns whether there were any or the thread has just ended, or else the error that ended it.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, into: &mut Vec<Batch>) -> Result<bool, NodeError> {
+    /// Appends the pending batches to `into`. Returns whether there were any or the thread has just exited, or the error with which it
+    /// exited.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, into: &mut Vec<ReportBatch>) -> Result<bool, NodeError> {
         if self.has_ended() {
             return Ok(false);
         }
@@ -118,7 +121,7 @@ impl GroupThread {
         self.running.is_none()
     }
 
-    /// The result of a thread that is ending by itself. Its panic becomes this thread's.
+    /// Joins a thread that is exiting on its own and returns its result. A panic is propagated.
     pub(super) fn join(&mut self) -> Result<(), NodeError> {
         self.running.take().map_or(Ok(()), |(_begin, thread)| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     }
@@ -134,43 +137,43 @@ impl Drop for GroupThread {
     }
 }
 
-/// The notices on their way to one driver.
+/// The pending notices of one driver.
 #[derive(Default)]
-struct Mailbox(Mutex<Mail>);
+struct Mailbox(Mutex<MailboxState>);
 
 #[derive(Default)]
-struct Mail {
+struct MailboxState {
     notices: Vec<Notice>,
     bytes: usize,
-    /// Who waits for notices, and who for room.
+    /// The wakers of the driver, which waits for notices, and of the host, which waits for capacity.
     driver: Option<Waker>,
     host: Option<Waker>,
 }
 
 impl Mailbox {
     fn post(&self, notice: Notice) {
-        let mut mail = self.lock();
-        mail.bytes += size_of::<Notice>() + if let Notice::Envelope { bytes, .. } = &notice { bytes.len() } else { 0 };
-        mail.notices.push(notice);
-        let driver = mail.driver.take();
-        drop(mail);
+        let mut state = self.lock();
+        state.bytes += size_of::<Notice>() + if let Notice::Envelope { bytes, .. } = &notice { bytes.len() } else { 0 };
+        state.notices.push(notice);
+        let driver = state.driver.take();
+        drop(state);
         driver.into_iter().for_each(Waker::wake);
     }
 
-    fn has_room(&self, cx: &mut Context<'_>) -> bool {
-        let mut mail = self.lock();
-        mail.host = (mail.bytes >= NOTICE_BYTES_MAX).then(|| cx.waker().clone());
-        mail.host.is_none()
+    fn has_capacity(&self, cx: &mut Context<'_>) -> bool {
+        let mut state = self.lock();
+        state.host = (state.bytes >= NOTICE_BYTES_MAX).then(|| cx.waker().clone());
+        state.host.is_none()
     }
 
     fn take(&self, cx: &mut Context<'_>, into: &mut VecDeque<Notice>) {
-        let mut mail = self.lock();
-        into.extend(mail.notices.drain(..));
-        (mail.bytes, mail.driver) = (0, Some(cx.waker().clone()));
-        mail.host.take().into_iter().for_each(Waker::wake);
+        let mut state = self.lock();
+        into.extend(state.notices.drain(..));
+        (state.bytes, state.driver) = (0, Some(cx.waker().clone()));
+        state.host.take().into_iter().for_each(Waker::wake);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Mail> {
+    fn lock(&self) -> MutexGuard<'_, MailboxState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -183,30 +186,30 @@ mod tests {
     use std::task::Wake;
 
     #[derive(Default)]
-    struct Wakes(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Wakes {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Relaxed);
         }
     }
 
     #[test]
-    fn full_mailbox_loses_nothing_and_wakes_the_host_when_it_is_emptied() {
-        let (mailbox, wakes, mut taken) = (Mailbox::default(), Arc::<Wakes>::default(), VecDeque::new());
+    fn full_mailbox_keeps_notices_and_wakes_host_when_drained() {
+        let (mailbox, wakes, mut taken) = (Mailbox::default(), Arc::<WakeCounter>::default(), VecDeque::new());
         let waker = Waker::from(wakes.clone());
         let host = &mut Context::from_waker(&waker);
         mailbox.post(Notice::Envelope { group: GroupId(1), from: 1, bytes: vec![0; NOTICE_BYTES_MAX].into() });
-        assert!(!mailbox.has_room(host));
+        assert!(!mailbox.has_capacity(host));
         mailbox.post(Notice::Leave);
         mailbox.take(&mut Context::from_waker(Waker::noop()), &mut taken);
-        assert_eq!((taken.len(), wakes.0.load(Relaxed), mailbox.has_room(host)), (2, 1, true));
+        assert_eq!((taken.len(), wakes.0.load(Relaxed), mailbox.has_capacity(host)), (2, 1, true));
     }
 
     #[test]
-    fn driver_does_not_go_on_after_records_that_the_host_failed_to_flush() {
+    fn driver_stops_if_host_fails_to_flush_its_records() {
         let run = |mut proxy: Proxy, _| {
-            proxy.report(Report::Through(GroupId(1), Ticket(1)));
+            proxy.report(Report::LastTicket(GroupId(1), Ticket(1)));
             tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(proxy.flush())
         };
         let mut thread = GroupThread::spawn("test".into(), run).unwrap();

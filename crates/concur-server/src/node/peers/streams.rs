@@ -1,54 +1,54 @@
-//! Streams to and from the other nodes.
+//! Network streams to and from the other nodes.
 //!
-//! Each node dials every other and sends on the stream it dialled; what it receives comes on streams that the others dialled. A stream
-//! begins with a hello on both sides: cluster, node, and which start on which disk this is. A node refuses a foreign cluster, a hello meant
-//! for another node, and a voter whose disk was replaced, which has lost its promises. A learner may come with any disk. An old copy of a
-//! disk is always refused: [`DiskSeen`](concur_peers::DiskSeen) detects it from what the node remembers of each peer (`memory`), and both
-//! sides of a stream check.
+//! Each node dials every other node and sends on the stream that it dialled; it receives on the streams that the others dialled. A stream
+//! starts with a hello from each side, which identifies the cluster, the node, its disk and its run. A node rejects another cluster, a
+//! hello addressed to another node, and a voter whose disk was replaced and has therefore lost its promises. A learner may use any disk. A
+//! stale copy of a disk is always rejected: [`DiskRecord`](concur_peers::DiskRecord) detects it from the node's record of each peer
+//! (`disk_history`), and both sides of a stream check.
 //!
-//! Clusters with equal names have equal ids on links, so a caller must also show that it is the listed member (`hello`). A node that
-//! cannot be dialled opens the stream in the other direction too (`reverse`).
+//! Clusters with the same names have the same link ids, so a caller must also prove that it is the listed member (`handshake`). A node that
+//! cannot be dialled opens the stream for the other direction as well (`reverse_connections`).
 //!
-//! A stream is frames on the bare connection (`framed`), which the driver writes itself. If the other side rejects their preface, as an older
-//! program or an HTTP proxy does, the node dials again and opens a gRPC stream. Each connection negotiates anew.
+//! A stream consists of frames on the raw connection (`framing`), which the driver writes directly. If the other side rejects the preface,
+//! as an older release or an HTTP proxy does, the node redials and opens a gRPC stream. Each connection negotiates this separately.
 //!
-//! Links may lose messages. These drop messages to an unreachable peer, and the oldest bulk message when the bulk queue is full. Urgent
-//! messages (elections, heartbeats) have a queue of their own that leaves first. Whatever waits when the socket has room leaves as one
-//! message.
+//! Links may lose messages. Streams drop messages to an unreachable peer, and drop the oldest bulk message when the bulk queue is full.
+//! Urgent messages (elections, heartbeats) have their own queue, which is sent first. When the socket becomes writable, the queued
+//! envelopes are sent as one message.
 //!
-//! A peer whose address begins with `https://` is dialled by TLS; its listener decides whether to ask for certificates. What a hello proves
-//! is the same either way.
+//! A peer whose address starts with `https://` is dialled over TLS; its listener decides whether to request client certificates. The hello
+//! is checked in the same way with or without TLS.
 //!
-//! Messages from a peer with an emulated distance are delayed by their travel time (`distance`).
+//! Messages from a peer with an emulated round-trip time are delayed by half of it (`emulated_latency`).
 //!
-//! A connection that is reset or refused is reported at once as a hint that the peer's process is gone.
+//! A reset or refused connection is reported immediately, as a hint that the peer's process has exited.
 
-mod accept;
+mod acceptor;
 mod attributes;
-mod dial;
-mod distance;
-mod framed;
+mod dial_task;
+mod disk_history;
+mod emulated_latency;
+mod framing;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
-mod hello;
-mod memory;
+mod handshake;
 mod outbox;
-mod reverse;
+mod reverse_connections;
 
-pub(crate) use accept::Acceptor;
-pub(crate) use dial::connect;
+pub(crate) use acceptor::Acceptor;
+pub(crate) use dial_task::connect;
 
-use super::known::{FromPeer, INBOX_MAX, Listed, Me, Peer, Standing, lock};
+use super::peer_info::{GroupListing, INBOX_MAX, LocalIdentity, Peer, PeerEvent, PeerVerdicts, lock};
 use super::{Links, Peers};
 use crate::metrics::PeerMetrics;
 use crate::node::NodeOptions;
-use accept::Accepting;
+use acceptor::InboundHandler;
 use attributes::AttributeStore;
 use bytes::Bytes;
 use concur_tls::Dialer;
-use dial::Dial;
-use hello::{Directory, Shared};
-use memory::Memory;
+use dial_task::DialTask;
+use disk_history::DiskHistory;
+use handshake::{PeerDirectory, SharedPeerState};
 use outbox::Outbox;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -57,70 +57,70 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// How often the node persists the log positions that peers report.
-const KEEP_EVERY: Duration = Duration::from_secs(5);
+const PERSIST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The streams that this node dials.
 #[derive(Debug)]
 struct Streams {
-    shared: Shared,
-    accepting: Accepting,
+    shared: SharedPeerState,
+    inbound: InboundHandler,
     dialer: Dialer,
     outboxes: BTreeMap<u64, (Peer, Arc<Outbox>)>,
-    /// How far the log was durable when peers were told last.
-    told: u64,
+    /// The durable log position last reported to peers.
+    reported_durable: u64,
 }
 
 impl Peers {
-    /// Makes the dialling side and the acceptor. Must be called on a runtime.
-    pub(crate) fn streams(me: Me, data_dir: &Path, options: &NodeOptions, metrics: PeerMetrics) -> (Self, Acceptor) {
+    /// Creates the dialling side and the acceptor. Must be called on a runtime.
+    pub(crate) fn streams(me: LocalIdentity, data_dir: &Path, options: &NodeOptions, metrics: PeerMetrics) -> (Self, Acceptor) {
         let (dialer, distances) = (options.dialer.clone(), Arc::new(options.distances.clone()));
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
-        let (memory, standing) = (Arc::new(Memory::read(data_dir)), Arc::<Mutex<Standing>>::default());
+        let (disk_history, peer_verdicts) = (Arc::new(DiskHistory::read(data_dir)), Arc::<Mutex<PeerVerdicts>>::default());
         let attributes = Arc::new(AttributeStore::read(data_dir));
-        attributes.all().into_iter().for_each(|(node, known)| drop(sender.try_send(FromPeer::Attributes(node, known))));
-        let shared = Shared {
+        attributes.all().into_iter().for_each(|(node, known)| drop(sender.try_send(PeerEvent::Attributes(node, known))));
+        let shared = SharedPeerState {
             me: me.clone(),
             directory: Arc::default(),
             attributes,
-            reached: Arc::default(),
+            verified_runs: Arc::default(),
             reverse: Arc::default(),
-            memory,
-            standing: standing.clone(),
+            disk_history,
+            peer_verdicts: peer_verdicts.clone(),
             inbox: sender,
             metrics,
             distances,
         };
-        tokio::spawn(keep_memory(shared.clone()));
-        let accepting = Accepting::new(shared.clone());
-        let acceptor = Acceptor::new(accepting.clone());
-        let streams = Streams { shared, accepting, dialer, outboxes: BTreeMap::new(), told: 0 };
-        (Self::new(me, Box::new(streams), inbox, standing), acceptor)
+        tokio::spawn(persist_peer_state(shared.clone()));
+        let inbound = InboundHandler::new(shared.clone());
+        let acceptor = Acceptor::new(inbound.clone());
+        let streams = Streams { shared, inbound, dialer, outboxes: BTreeMap::new(), reported_durable: 0 };
+        (Self::new(me, Box::new(streams), inbox, peer_verdicts), acceptor)
     }
 }
 
 impl Links for Streams {
-    fn keep(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<Listed>) -> Vec<u64> {
-        let mut ended = Vec::new();
+    fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64> {
+        let mut closed = Vec::new();
         self.outboxes.retain(|node, (dialled, outbox)| {
             let keep = peers.get(node).is_some_and(|peer| peer.address == dialled.address);
             if !keep {
                 outbox.close();
-                ended.push(*node);
+                closed.push(*node);
             }
             keep
         });
         for (&node, peer) in peers.iter().filter(|(_, peer)| !peer.address.is_empty()) {
             self.outboxes.entry(node).or_insert_with(|| {
                 let outbox = Arc::new(Outbox::default());
-                outbox.tell(self.told);
-                let dial = Dial { shared: self.shared.clone(), accepting: self.accepting.clone(), dialer: self.dialer.clone() };
-                tokio::spawn(dial.run(peer.clone(), outbox.clone()));
+                outbox.report_durable(self.reported_durable);
+                let task = DialTask { shared: self.shared.clone(), inbound: self.inbound.clone(), dialer: self.dialer.clone() };
+                tokio::spawn(task.run(peer.clone(), outbox.clone()));
                 (peer.clone(), outbox)
             });
         }
-        lock(&self.shared.standing).refused.retain(|node, _| peers.contains_key(node));
-        *lock(&self.shared.directory) = Directory { peers, groups };
-        ended
+        lock(&self.shared.peer_verdicts).rejections.retain(|node, _| peers.contains_key(node));
+        *lock(&self.shared.directory) = PeerDirectory { peers, groups };
+        closed
     }
 
     fn send(&mut self, to: u64, urgent: bool, bytes: Bytes) {
@@ -129,9 +129,9 @@ impl Links for Streams {
         }
     }
 
-    fn send_unhurried(&mut self, to: u64, bytes: Bytes) {
+    fn send_deferred(&mut self, to: u64, bytes: Bytes) {
         if let Some((_, outbox)) = self.outboxes.get(&to) {
-            outbox.push_unhurried(bytes);
+            outbox.push_deferred(bytes);
         }
     }
 
@@ -139,18 +139,18 @@ impl Links for Streams {
         self.outboxes.values().fold(false, |left, (_, outbox)| outbox.flush() | left)
     }
 
-    fn tell(&mut self, log_durable: u64) {
-        self.told = log_durable;
-        self.outboxes.values().for_each(|(_, outbox)| outbox.tell(log_durable));
+    fn report_durable(&mut self, log_durable: u64) {
+        self.reported_durable = log_durable;
+        self.outboxes.values().for_each(|(_, outbox)| outbox.report_durable(log_durable));
     }
 
-    fn ask(&self, address: String) {
+    fn query_membership(&self, address: String) {
         let (dialer, sender) = (self.dialer.clone(), self.shared.inbox.clone());
-        let Me { name, token, peer, .. } = self.shared.me.clone();
+        let LocalIdentity { name, token, peer, .. } = self.shared.me.clone();
         tokio::spawn(async move {
-            match crate::node::join::ask_one(&dialer, &address, &name, &token, &peer).await {
-                Ok(told) => drop(sender.send(FromPeer::Told(told)).await),
-                Err(why) => tracing::info!(address, "an unknown node connected, and could not be asked for its membership: {why}"),
+            match crate::node::join::query_configurations(&dialer, &address, &name, &token, &peer).await {
+                Ok(report) => drop(sender.send(PeerEvent::MembershipReport(report)).await),
+                Err(reason) => tracing::info!(address, "an unknown node connected, and the query for its membership failed: {reason}"),
             }
         });
     }
@@ -161,10 +161,10 @@ impl Links for Streams {
 }
 
 /// Periodically persists the peers' durable log positions.
-async fn keep_memory(shared: Shared) {
+async fn persist_peer_state(shared: SharedPeerState) {
     while !shared.inbox.is_closed() {
-        shared.memory.keep().await;
+        shared.disk_history.persist().await;
         shared.attributes.persist().await;
-        tokio::time::sleep(KEEP_EVERY).await;
+        tokio::time::sleep(PERSIST_INTERVAL).await;
     }
 }

@@ -1,15 +1,16 @@
-//! Tests the client-visible changes of etcd 3.6, 3.7 and the late releases of 3.5, one by one.
+//! Tests each client-visible change in etcd 3.6, 3.7 and the late 3.5 releases.
 //!
-//! Each entry of `table` has a test of this folder, which asks over real gRPC and real HTTP, or names one elsewhere, or says why it
-//! cannot concern Concur. The page `docs/etcd-changes.md` is the list; `cargo xtask bless` rewrites it.
+//! Each entry of `table` names a test in this folder, which uses real gRPC and HTTP, or a test elsewhere, or the reason why it does not
+//! apply to Concur. `cargo xtask bless` generates `docs/etcd-changes.md` from the table.
 //!
-//! With `CONCUR_TEST_ETCD=PATH` the tests ask a real etcd instead, which must pass all of them: this checks the list against etcd itself.
+//! With `CONCUR_TEST_ETCD=PATH` the tests run against a real etcd, which must pass all of them. That validates the table against etcd
+//! itself.
 
-mod guard;
+mod auth;
+mod http_endpoints;
 mod kv;
 mod leases;
 mod members;
-mod pages;
 mod table;
 mod watch;
 
@@ -17,80 +18,80 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use crate::side;
+use crate::test_server;
 use concur_testkit::golden;
-use table::{CHANGES, Change, How};
+use table::{CHANGES, Change, Coverage};
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 #[tokio::test]
-async fn every_change_is_provoked_or_cannot_concern_concur() {
-    let (mut here, mut wrong) = (BTreeSet::new(), Vec::new());
+async fn local_tests_of_all_changes_pass() {
+    let (mut tested, mut failures) = (BTreeSet::new(), Vec::new());
     for change in CHANGES {
-        let How::Here(name, test) = &change.how else { continue };
-        if here.insert(name) {
+        let Coverage::Local(name, test) = &change.coverage else { continue };
+        if tested.insert(name) {
             let test = tokio::spawn(test());
             let stop = test.abort_handle();
-            match tokio::time::timeout(4 * side::PATIENCE, test).await {
+            match tokio::time::timeout(4 * test_server::TIMEOUT, test).await {
                 Ok(Ok(())) => {}
-                Ok(Err(panic)) => wrong.push(format!("{name}: {panic}")),
+                Ok(Err(panic)) => failures.push(format!("{name}: {panic}")),
                 Err(_) => {
                     stop.abort();
-                    wrong.push(format!("{name}: it does not end"));
+                    failures.push(format!("{name}: timed out"));
                 }
             }
         }
     }
-    let count = |is: fn(&How) -> bool| CHANGES.iter().filter(|change| is(&change.how)).count();
+    let count = |predicate: fn(&Coverage) -> bool| CHANGES.iter().filter(|change| predicate(&change.coverage)).count();
     println!(
-        "{} changes: {} provoked here by {} tests, {} by tests elsewhere, {} with a reason why not",
+        "{} changes: {} covered here by {} tests, {} by tests elsewhere, {} not applicable",
         CHANGES.len(),
-        count(|how| matches!(how, How::Here(..))),
-        here.len(),
-        count(|how| matches!(how, How::There(..))),
-        count(|how| matches!(how, How::Not(_))),
+        count(|coverage| matches!(coverage, Coverage::Local(..))),
+        tested.len(),
+        count(|coverage| matches!(coverage, Coverage::External(..))),
+        count(|coverage| matches!(coverage, Coverage::NotApplicable(_))),
     );
-    assert!(wrong.is_empty(), "{} went wrong:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
 }
 
 #[test]
-fn tests_elsewhere_are_there_and_reasons_are_given() {
+fn referenced_tests_exist_and_exemptions_have_reasons() {
     for change in CHANGES {
-        match change.how {
-            How::Here(..) => {}
-            How::There(file, name) => {
-                let text = std::fs::read_to_string(root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+        match change.coverage {
+            Coverage::Local(..) => {}
+            Coverage::External(file, name) => {
+                let text = std::fs::read_to_string(repository_root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
                 let definitions = [format!("fn {name}("), format!("test_each_strategy!({name},")];
                 assert!(definitions.iter().any(|definition| text.contains(definition)), "{file} has no test {name}");
             }
-            How::Not(why) => assert!(why.len() > 20, "no reason: {}", change.what),
+            Coverage::NotApplicable(reason) => assert!(reason.len() > 20, "no reason: {}", change.description),
         }
     }
 }
 
 #[test]
-fn golden_page_shows_the_list() {
-    golden::assert_all([golden::check(&root().join("docs/etcd-changes.md"), &page())]);
+fn golden_page_matches_the_table() {
+    golden::assert_all([golden::check(&repository_root().join("docs/etcd-changes.md"), &render_page())]);
 }
 
-const HEAD: &str = "# What changed in etcd 3.6 and 3.7
+const PAGE_INTRO: &str = "# What changed in etcd 3.6 and 3.7
 
-Every change that a client of the v3 API can see, in etcd 3.6, 3.7, and 3.5 from 3.5.2 on. The last column names the test that shows it against
-Concur, or says why Concur differs or is not concerned. etcd 3.7.3 passes the tests in `tests/integration/changes` too.
+Every change that a client of the v3 API can see, in etcd 3.6, 3.7, and 3.5 from 3.5.2 on. The last column names the test that checks it against
+Concur, or explains why Concur differs or is not affected. etcd 3.7.3 passes the tests in `tests/integration/changes` too.
 
 The list comes from etcd's announcements, advisories and change logs (3.7 up to 3.7.1; 3.6 up to 3.6.17, and of 3.6.7 to 3.6.15 the fixes that they name),
-and from the source of 3.7.3. The tests in `crates/concur-server/tests/integration/changes` go through it, and write this page.
+and from the source of 3.7.3. The tests in `crates/concur-server/tests/integration/changes` cover the list and generate this page.
 
 ";
 
-fn page() -> String {
-    let mut page = HEAD.to_owned();
+fn render_page() -> String {
+    let mut page = PAGE_INTRO.to_owned();
     for api in ["KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth", "HTTP", "Metrics", "Program", "Tools"] {
         write!(page, "## {api}\n\n| since | change | here |\n| --- | --- | --- |\n").unwrap();
         for change in CHANGES.iter().filter(|change| change.api == api) {
-            writeln!(page, "| {} | {} | {} |", since(change), change.what, here(&change.how)).unwrap();
+            writeln!(page, "| {} | {} | {} |", version_cell(change), change.description, coverage_cell(&change.coverage)).unwrap();
         }
         page.push('\n');
     }
@@ -98,21 +99,23 @@ fn page() -> String {
     page + "\n"
 }
 
-fn since(change: &Change) -> String {
-    match change.at {
+fn version_cell(change: &Change) -> String {
+    match change.reference {
         "" => change.since.to_owned(),
-        at if at.starts_with("GHSA") => format!("[{}](https://github.com/etcd-io/etcd/security/advisories/{at})", change.since),
-        at => format!("[{}](https://github.com/etcd-io/etcd/pull/{at})", change.since),
+        reference if reference.starts_with("GHSA") => {
+            format!("[{}](https://github.com/etcd-io/etcd/security/advisories/{reference})", change.since)
+        }
+        reference => format!("[{}](https://github.com/etcd-io/etcd/pull/{reference})", change.since),
     }
 }
 
-fn here(how: &How) -> String {
-    match how {
-        How::Here(name, _) => {
+fn coverage_cell(coverage: &Coverage) -> String {
+    match coverage {
+        Coverage::Local(name, _) => {
             let (file, test) = name.split_once("::").expect("a module and a name");
             format!("[`{test}`](../crates/concur-server/tests/integration/changes/{file}.rs)")
         }
-        How::There(file, name) => format!("[`{name}`](../{file})"),
-        How::Not(why) => (*why).into(),
+        Coverage::External(file, name) => format!("[`{name}`](../{file})"),
+        Coverage::NotApplicable(reason) => (*reason).into(),
     }
 }

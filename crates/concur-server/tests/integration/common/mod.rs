@@ -1,4 +1,4 @@
-//! A node without replication: a store applied directly behind a real front end on a real socket.
+//! A test node without replication: a store that applies commands directly, behind the real frontend on a real socket.
 #![allow(dead_code, missing_docs, unreachable_pub)]
 
 use std::net::SocketAddr;
@@ -9,15 +9,15 @@ use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, Wire};
 use concur_kv::{Command, Config, Kv, Reply};
 use concur_peers::Member;
-use concur_server::auth::{AuthOptions, Authority};
-use concur_server::etcd::front::Front;
+use concur_server::auth::{AuthOptions, Authenticator};
+use concur_server::etcd::frontend::EtcdFrontend;
 use concur_server::etcd::{Etcd, EtcdLimits, Identity};
 use concur_server::handle::store::{StoreHandle, StoreLimits, WatchRequests};
 use concur_server::handle::{
-    self, Ask, Consistency, GroupStatus, Handle, Level, MemberStatus, PENDING_COMMANDS_MAX, Pulse, Refused, Stamp,
+    self, Consistency, GroupRequest, GroupStatus, Handle, Level, MemberStatus, PENDING_COMMANDS_MAX, Refused, ServingState, Stamp,
 };
 use concur_server::metrics::{Labels, Metrics};
-use concur_server::serve::{Intake, ServeLimits, Socket};
+use concur_server::serve::{RequestMemoryBudget, ServeLimits, Socket};
 use concur_server::watch::{Hub, HubLimits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -27,16 +27,16 @@ use tonic::transport::Channel;
 
 pub const IDENTITY: Identity = Identity { cluster: 0xc1, member: 0x11 };
 
-pub struct Node {
+pub struct TestNode {
     pub address: SocketAddr,
-    pub pulse: Arc<Pulse>,
+    pub serving_state: Arc<ServingState>,
     pub stop: watch::Sender<bool>,
     pub serving: JoinHandle<std::io::Result<usize>>,
     pub etcd: Etcd,
 }
 
 #[derive(Default)]
-pub struct Setup {
+pub struct TestOptions {
     pub store: Config,
     pub hub: HubLimits,
     pub etcd: EtcdLimits,
@@ -44,39 +44,39 @@ pub struct Setup {
     pub handle: StoreLimits,
     pub auth: AuthOptions,
     /// Commands that are applied before the first request.
-    pub seed: Vec<Command>,
+    pub initial_commands: Vec<Command>,
 }
 
-impl Node {
+impl TestNode {
     pub async fn start() -> Self {
-        Self::start_on("127.0.0.1:0", Setup::default()).await
+        Self::start_on("127.0.0.1:0", TestOptions::default()).await
     }
 
-    pub async fn start_with(setup: Setup) -> Self {
+    pub async fn start_with(setup: TestOptions) -> Self {
         Self::start_on("127.0.0.1:0", setup).await
     }
 
-    pub async fn start_on(listen: &str, setup: Setup) -> Self {
+    pub async fn start_on(listen: &str, setup: TestOptions) -> Self {
         let listener = TcpListener::bind(listen).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
-        let (handle, asks) = Handle::new(PENDING_COMMANDS_MAX);
-        let (store, pulse, watches) = StoreHandle::new(handle, setup.handle);
-        pulse.set_leader(IDENTITY.member, 1);
+        let (handle, requests) = Handle::new(PENDING_COMMANDS_MAX);
+        let (store, serving_state, watches) = StoreHandle::new(handle, setup.handle);
+        serving_state.set_leader(IDENTITY.member, 1);
         let metrics = Arc::new(Metrics::new(IDENTITY, Labels::default()));
         let mut kv = Kv::new(setup.store);
-        for command in setup.seed {
+        for command in setup.initial_commands {
             kv.execute(&command, now_ms());
         }
-        pulse.auth().observe(kv.auth());
-        let hub = Hub::new(setup.hub, pulse.clone(), metrics.watches.clone(), kv.revision());
-        tokio::spawn(Driver { kv, hub, pulse: pulse.clone(), address, executed: 0 }.run(asks, watches));
+        serving_state.auth().observe(kv.auth());
+        let hub = Hub::new(setup.hub, serving_state.clone(), metrics.watches.clone(), kv.revision());
+        tokio::spawn(LocalDriver { kv, hub, serving_state: serving_state.clone(), address, executed: 0 }.run(requests, watches));
         let traffic = metrics.traffic.clone();
-        let authority = Arc::new(Authority::new(&setup.auth).expect("options of tokens"));
-        let etcd = Etcd::new(store, IDENTITY, setup.etcd, metrics).guarded_by(authority);
-        let front = Front::new(etcd.clone()).with_intake(Intake::new(&setup.serve));
+        let authenticator = Arc::new(Authenticator::new(&setup.auth).expect("valid auth options"));
+        let etcd = Etcd::new(store, IDENTITY, setup.etcd, metrics).with_authenticator(authenticator);
+        let frontend = EtcdFrontend::new(etcd.clone()).with_request_budget(RequestMemoryBudget::new(&setup.serve));
         let (stop, stopped) = watch::channel(false);
-        let serving = tokio::spawn(front.serve(Socket { listener: listener.into(), tls: None, traffic }, setup.serve, stopped));
-        Self { address, pulse, stop, serving, etcd }
+        let serving = tokio::spawn(frontend.serve(Socket { listener: listener.into(), tls: None, traffic }, setup.serve, stopped));
+        Self { address, serving_state, stop, serving, etcd }
     }
 
     pub async fn channel(&self) -> Channel {
@@ -84,45 +84,45 @@ impl Node {
     }
 }
 
-/// A page over plain HTTP: its status and body.
-pub async fn get(node: &Node, path: &str) -> (u16, String) {
+/// Sends an HTTP GET, and returns the status and body.
+pub async fn http_get(node: &TestNode, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(node.address).await.expect("a connection");
     let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("the request is sent");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("an answer");
+    stream.read_to_string(&mut answer).await.expect("a response");
     let status = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status line");
     (status, answer.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.to_owned()))
 }
 
-struct Driver {
+struct LocalDriver {
     kv: Kv,
     hub: Hub,
-    pulse: Arc<Pulse>,
+    serving_state: Arc<ServingState>,
     address: SocketAddr,
     executed: u64,
 }
 
-impl Driver {
-    async fn run(mut self, mut asks: mpsc::Receiver<Ask<Kv>>, mut watches: WatchRequests) {
+impl LocalDriver {
+    async fn run(mut self, mut requests: mpsc::Receiver<GroupRequest<Kv>>, mut watches: WatchRequests) {
         let mut ticks = tokio::time::interval(Duration::from_millis(50));
         loop {
             tokio::select! {
-                ask = asks.recv() => match ask {
-                    Some(ask) => self.answer(ask),
+                group_request = requests.recv() => match group_request {
+                    Some(group_request) => self.handle_request(group_request),
                     None => return,
                 },
                 Some(request) = watches.recv() => self.hub.handle(request, &self.kv),
                 _ = ticks.tick() => self.tick(),
             }
-            while let Ok(ask) = asks.try_recv() {
-                self.answer(ask);
+            while let Ok(group_request) = requests.try_recv() {
+                self.handle_request(group_request);
             }
             while let Ok(request) = watches.try_recv() {
                 self.hub.handle(request, &self.kv);
             }
             self.hub.advance(&self.kv);
-            while self.hub.is_unfinished() {
+            while self.hub.has_pending_work() {
                 tokio::task::yield_now().await;
                 self.hub.advance(&self.kv);
             }
@@ -140,7 +140,7 @@ impl Driver {
     fn execute(&mut self, command: &Command) -> Reply {
         self.executed += 1;
         let reply = self.kv.execute(command, now_ms());
-        self.pulse.auth().observe(self.kv.auth());
+        self.serving_state.auth().observe(self.kv.auth());
         self.hub.advance(&self.kv);
         reply
     }
@@ -153,23 +153,25 @@ impl Driver {
         Stamp { level, epoch: Epoch(0), position: self.executed, replica: ReplicaId(0) }
     }
 
-    fn answer(&mut self, ask: Ask<Kv>) {
-        match ask {
-            Ask::Command { body, reply, .. } => {
+    fn handle_request(&mut self, group_request: GroupRequest<Kv>) {
+        match group_request {
+            GroupRequest::Command { body, reply, .. } => {
                 let command = Command::from_bytes(&body).expect("a command");
                 let answer = self.execute(&command).to_bytes();
                 let _ = reply.send(self.reply(Level::Strong, answer));
             }
-            Ask::Look { consistency, run, .. } => {
+            GroupRequest::Read { consistency, callback, .. } => {
                 let level = if consistency == Consistency::Strong { Level::Strong } else { Level::Eventual };
-                run(Ok((&self.kv, self.stamp(level))));
+                callback(Ok((&self.kv, self.stamp(level))));
             }
-            Ask::Status(reply) => drop(reply.send(self.status())),
-            Ask::Defragment(reply) => drop(reply.send(Ok(()))),
-            // Members do not change here, no store of etcd's asks for sessions and queries, and nothing is kept on a disk.
-            Ask::Change { reply, .. } | Ask::Open { reply, .. } | Ask::Query { reply, .. } => drop(reply.send(Err(Refused::NeedsQuery))),
-            Ask::Token { reply, .. } => drop(reply.send(Err(Refused::NeedsQuery.into()))),
-            Ask::Kept { .. } => {}
+            GroupRequest::Status(reply) => drop(reply.send(self.status())),
+            GroupRequest::Defragment(reply) => drop(reply.send(Ok(()))),
+            // This node has a fixed membership and no disk, and the etcd frontend uses neither sessions nor encoded queries.
+            GroupRequest::Change { reply, .. } | GroupRequest::OpenSession { reply, .. } | GroupRequest::Query { reply, .. } => {
+                drop(reply.send(Err(Refused::NeedsQuery)))
+            }
+            GroupRequest::Token { reply, .. } => drop(reply.send(Err(Refused::NeedsQuery.into()))),
+            GroupRequest::Snapshot { .. } => {}
         }
     }
 
@@ -180,8 +182,8 @@ impl Driver {
         GroupStatus {
             node: IDENTITY.member,
             voters: vec![IDENTITY.member],
-            leader: self.pulse.leader(),
-            term: self.pulse.term(),
+            leader: self.serving_state.leader(),
+            term: self.serving_state.term(),
             executed: self.executed,
             members: vec![MemberStatus { member, node: IDENTITY.member, client_urls: vec![url], ..MemberStatus::default() }],
             storage_bytes: used,
@@ -195,8 +197,8 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as u64
 }
 
-/// Users with the password `secret`, and what they may do on the key `k` alone; auth is on if `enabled`.
-pub fn users(enabled: bool) -> Vec<Command> {
+/// Commands that create test users with the password `secret` and permissions on the key `k` only, and optionally enable auth.
+pub fn auth_commands(enabled: bool) -> Vec<Command> {
     use concur_kv::{Access, AuthCommand, Permission};
     let hash = bytes::Bytes::from(bcrypt::hash("secret", 4).expect("a hash"));
     let mut commands = Vec::new();

@@ -1,77 +1,77 @@
-//! A block: neighbouring entries of a map, stored together.
+//! The block format: adjacent entries of a map, stored together.
 //!
-//! Its *head* has the keys, and stands under the last of them. The values follow each other in the head too, or, if they are many bytes, in
-//! a *body* of their own. So the keys of a large state can be read without its values.
+//! A block's *head* holds the keys and is stored under the last of them. The values are concatenated in the head too or, if they are large,
+//! in a separate *body*. So the keys of a large state can be read without its values.
 //!
-//! | part of a head | |
+//! | field of a head | content |
 //! | --- | --- |
-//! | 4 bytes | CRC-32 of the last key and of all that follows |
-//! | varint | the number of the body; 0 if there is none |
-//! | varint, bytes | the keys: for each, three varints (twice the bytes shared with the key before, further bytes, bytes of the value), and the further bytes |
+//! | 4 bytes | CRC-32 of the last key and the rest of the head |
+//! | varint | the body number; 0 if there is no body |
+//! | varint, bytes | the keys: for each, three varints (twice the shared prefix length, suffix length, value length) and the suffix |
 //! | the rest | the values, or a CRC-32 of each 4 KiB of the body |
 //!
-//! A removed value stays in its body until the others fit into fewer pages. The first varint of the next key is odd then, and a fourth says
-//! how many bytes to skip.
+//! A removed value stays in the body until the remaining values fit into fewer pages. The next key's first varint is then odd, and a fourth
+//! varint gives the number of bytes to skip.
 
 use std::ops::Range;
 
-use concur_core::wire::{put_varint, shared_bytes, take_varint};
+use concur_core::wire::{common_prefix_len, put_varint, take_varint};
 use redb::Error;
 
 /// Two heads fit into one of redb's pages.
 pub(super) const HEAD_BYTES: usize = 1900;
-/// redb gives a large value pages of its own, a power of two of them, with a few bytes before it. It reads them all for any one entry.
-const BODY_BYTES: usize = (16 << 10) - BEFORE_BODY_BYTES;
-const BEFORE_BODY_BYTES: usize = 32;
+/// redb stores a large value in its own power-of-two run of pages, after a small header. Reading any entry reads the whole run.
+const BODY_BYTES: usize = (16 << 10) - BODY_OVERHEAD_BYTES;
+const BODY_OVERHEAD_BYTES: usize = 32;
 const SECTION_BYTES: usize = 4 << 10;
 
-/// How much a new block takes.
+/// The target size of a new block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Size {
-    /// As much as fits into a head: for entries that are overwritten, since each change writes the block again.
+pub(super) enum BlockSize {
+    /// Fits into a head. For entries that are overwritten, since each change rewrites the block.
     Small,
-    /// A good half of that: for a small block that overflows.
+    /// Two thirds of a head. For splitting a small block that overflows.
     Half,
-    /// A full body: for entries that are written once.
+    /// A full body. For entries that are written once.
     Large,
 }
 
-/// A block that is being made.
+/// Builds a block.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Builder {
-    pub(super) last: Vec<u8>,
+pub(super) struct BlockBuilder {
+    pub(super) last_key: Vec<u8>,
     keys: Vec<u8>,
     pub(super) values: Vec<u8>,
     checksums: Vec<u8>,
 }
 
-impl Builder {
+impl BlockBuilder {
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    pub(super) fn has_room(&self, size: Size, value_bytes: usize) -> bool {
-        has_room(size, self.keys.len(), self.values.len(), value_bytes)
+    pub(super) fn has_capacity(&self, size: BlockSize, value_bytes: usize) -> bool {
+        has_capacity(size, self.keys.len(), self.values.len(), value_bytes)
     }
 
-    /// Adds an entry after all others.
+    /// Appends an entry whose key is above all others.
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
         self.push_key(key, 0, value.len());
         self.values.extend_from_slice(value);
     }
 
-    /// Adds only the key, for a body that exists.
+    /// Appends only a key, whose value is in an existing body.
     pub(super) fn push_key(&mut self, key: &[u8], skipped_bytes: usize, value_bytes: usize) {
-        let shared = shared_bytes(&self.last, key);
+        let shared = common_prefix_len(&self.last_key, key);
         for number in [2 * shared + usize::from(skipped_bytes > 0), key.len() - shared, value_bytes] {
             put_varint(number as u64, &mut self.keys);
         }
         if skipped_bytes > 0 {
             put_varint(skipped_bytes as u64, &mut self.keys);
         }
-        self.last.truncate(shared);
-        for keys in [&mut self.keys, &mut self.last] {
-            // Mostly one byte differs, which is not worth a call.
+        self.last_key.truncate(shared);
+        for keys in [&mut self.keys, &mut self.last_key] {
+            // The suffix is usually one byte, which is not worth a `memcpy` call.
             if let [byte] = key[shared..] { keys.push(byte) } else { keys.extend_from_slice(&key[shared..]) }
         }
     }
@@ -80,152 +80,152 @@ impl Builder {
         self.values.len() > HEAD_BYTES
     }
 
-    /// The head and its checksum, given the number under which the values are stored as a body.
+    /// Encodes the head and returns it with its checksum. `body` is the number under which the values are stored.
     pub(super) fn head(&self, body: Option<u64>) -> (Vec<u8>, u32) {
-        self.head_with(body, if body.is_some() { &self.checksums } else { &self.values })
+        self.encode_head(body, if body.is_some() { &self.checksums } else { &self.values })
     }
 
-    /// Call it after the last entry, before [`head`](Self::head).
-    pub(super) fn sum(&mut self) {
+    /// Call this after the last entry and before [`head`](Self::head).
+    pub(super) fn compute_checksums(&mut self) {
         if self.needs_body() && self.checksums.is_empty() {
             self.checksums.extend(self.values.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes()));
         }
     }
 
-    /// The same for the body of another head.
-    pub(super) fn head_like(&self, other: &Head<'_>) -> (Vec<u8>, u32) {
-        self.head_with(other.body, other.rest)
+    /// Like [`head`](Self::head), but reuses the body of another head.
+    pub(super) fn head_sharing_body(&self, other: &BlockHead<'_>) -> (Vec<u8>, u32) {
+        self.encode_head(other.body, other.payload)
     }
 
-    fn head_with(&self, body: Option<u64>, rest: &[u8]) -> (Vec<u8>, u32) {
+    fn encode_head(&self, body: Option<u64>, rest: &[u8]) -> (Vec<u8>, u32) {
         let mut head = Vec::with_capacity(2 * HEAD_BYTES);
         head.extend([0; 4]);
         put_varint(body.unwrap_or(0), &mut head);
         put_varint(self.keys.len() as u64, &mut head);
         head.extend_from_slice(&self.keys);
         head.extend_from_slice(rest);
-        let checksum = checksum(&self.last, &head[4..]);
+        let checksum = checksum(&self.last_key, &head[4..]);
         head[..4].copy_from_slice(&checksum.to_le_bytes());
         (head, checksum)
     }
 
     pub(super) fn clear(&mut self) {
-        self.last.clear();
+        self.last_key.clear();
         self.keys.clear();
         self.values.clear();
         self.checksums.clear();
     }
 }
 
-/// A head whose checksum is right.
+/// A head whose checksum was verified.
 #[derive(Debug)]
-pub(super) struct Head<'a> {
+pub(super) struct BlockHead<'a> {
     pub(super) checksum: u32,
     pub(super) body: Option<u64>,
     keys: &'a [u8],
-    rest: &'a [u8],
+    payload: &'a [u8],
 }
 
-impl<'a> Head<'a> {
-    pub(super) fn read(last: &[u8], bytes: &'a [u8]) -> Result<Self, Error> {
+impl<'a> BlockHead<'a> {
+    pub(super) fn decode(last_key: &[u8], bytes: &'a [u8]) -> Result<Self, Error> {
         let read = || {
             let (stored, mut rest) = bytes.split_first_chunk()?;
-            let checksum = Some(checksum(last, rest)).filter(|checksum| checksum.to_le_bytes() == *stored)?;
+            let checksum = Some(checksum(last_key, rest)).filter(|checksum| checksum.to_le_bytes() == *stored)?;
             let (body, keys_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
-            let (keys, rest) = rest.split_at_checked(keys_bytes as usize)?;
-            Some(Self { checksum, body: Some(body).filter(|body| *body > 0), keys, rest })
+            let (keys, payload) = rest.split_at_checked(keys_bytes as usize)?;
+            Some(Self { checksum, body: Some(body).filter(|body| *body > 0), keys, payload })
         };
-        read().ok_or_else(changed)
+        read().ok_or_else(corrupt_block)
     }
 
-    /// Shows each key, and where its value is, until `visit` returns false. Returns what it returned last.
-    pub(super) fn walk(&self, mut visit: impl FnMut(&[u8], Range<usize>) -> Result<bool, Error>) -> Result<bool, Error> {
+    /// Visits each key with the span of its value, until `visit` returns false. Returns whether it reached the end.
+    pub(super) fn visit_keys(&self, mut visit: impl FnMut(&[u8], Range<usize>) -> Result<bool, Error>) -> Result<bool, Error> {
         let (mut rest, mut key, mut end) = (self.keys, Vec::with_capacity(64), 0usize);
         while !rest.is_empty() {
             let mut next = || {
-                let (shared, further, value) = (take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?);
+                let (shared, suffix_bytes, value) = (take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?);
                 let start = if shared % 2 == 0 { end } else { end.checked_add(take_varint(&mut rest)? as usize)? };
                 key.truncate(shared as usize / 2);
-                key.extend_from_slice(rest.split_off(..further as usize)?);
+                key.extend_from_slice(rest.split_off(..suffix_bytes as usize)?);
                 Some(start..start.checked_add(value as usize)?)
             };
-            let place = next().ok_or_else(changed)?;
-            end = place.end;
-            if !visit(&key, place)? {
+            let span = next().ok_or_else(corrupt_block)?;
+            end = span.end;
+            if !visit(&key, span)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// The values, given the body that the head names.
-    pub(super) fn values(&self, body: Option<&'a [u8]>) -> Values<'a> {
+    /// The block's values. `body` is the body that the head refers to.
+    pub(super) fn values(&self, body: Option<&'a [u8]>) -> BlockValues<'a> {
         match self.body {
-            Some(_) => Values { bytes: body.unwrap_or_default(), checksums: self.rest, verified: 0 },
-            None => Values { bytes: self.rest, checksums: &[], verified: usize::MAX },
+            Some(_) => BlockValues { bytes: body.unwrap_or_default(), checksums: self.payload, verified_sections: 0 },
+            None => BlockValues { bytes: self.payload, checksums: &[], verified_sections: usize::MAX },
         }
     }
 
-    /// Whether a body of so many bytes would take as many pages as this one.
-    pub(super) fn is_worth_its_body(&self, kept_bytes: usize) -> bool {
-        self.body.is_some() && kept_bytes > HEAD_BYTES && pages(kept_bytes) >= self.rest.len() / 4
+    /// Whether the body should stay as it is, because `kept_bytes` would need as many pages.
+    pub(super) fn should_keep_body(&self, kept_bytes: usize) -> bool {
+        self.body.is_some() && kept_bytes > HEAD_BYTES && page_count(kept_bytes) >= self.payload.len() / 4
     }
 
     /// Whether a large block could take one more value.
-    pub(super) fn has_room(&self, value_bytes: usize) -> bool {
-        let held = if self.body.is_some() { self.rest.len() / 4 * SECTION_BYTES } else { self.rest.len() };
-        has_room(Size::Large, self.keys.len(), held, value_bytes)
+    pub(super) fn has_capacity(&self, value_bytes: usize) -> bool {
+        let used_bytes = if self.body.is_some() { self.payload.len() / 4 * SECTION_BYTES } else { self.payload.len() };
+        has_capacity(BlockSize::Large, self.keys.len(), used_bytes, value_bytes)
     }
 }
 
-/// The values of a block. Only what is read of them is verified.
+/// The values of a block. Only the sections that are read are verified.
 #[derive(Debug)]
-pub(super) struct Values<'a> {
+pub(super) struct BlockValues<'a> {
     bytes: &'a [u8],
     checksums: &'a [u8],
-    /// The section after the last that was verified.
-    verified: usize,
+    /// The index after the last verified section.
+    verified_sections: usize,
 }
 
-impl<'a> Values<'a> {
-    /// One value. They must be asked for in order.
-    pub(super) fn get(&mut self, place: Range<usize>) -> Result<&'a [u8], Error> {
-        let value = self.bytes.get(place.clone()).ok_or_else(changed)?;
-        for section in self.verified.max(place.start / SECTION_BYTES)..place.end.div_ceil(SECTION_BYTES) {
+impl<'a> BlockValues<'a> {
+    /// Returns one value. Values must be read in order.
+    pub(super) fn get(&mut self, span: Range<usize>) -> Result<&'a [u8], Error> {
+        let value = self.bytes.get(span.clone()).ok_or_else(corrupt_block)?;
+        for section in self.verified_sections.max(span.start / SECTION_BYTES)..span.end.div_ceil(SECTION_BYTES) {
             let found = self.bytes.chunks(SECTION_BYTES).nth(section).map(|bytes| crc32fast::hash(bytes).to_le_bytes());
             if found.as_ref() != self.checksums.as_chunks().0.get(section) {
-                return Err(changed());
+                return Err(corrupt_block());
             }
-            self.verified = section + 1;
+            self.verified_sections = section + 1;
         }
         Ok(value)
     }
 }
 
-fn has_room(size: Size, keys_bytes: usize, held_bytes: usize, value_bytes: usize) -> bool {
-    let values_bytes = held_bytes + value_bytes;
+fn has_capacity(size: BlockSize, keys_bytes: usize, used_bytes: usize, value_bytes: usize) -> bool {
+    let values_bytes = used_bytes + value_bytes;
     match size {
-        Size::Small => keys_bytes + values_bytes <= HEAD_BYTES,
-        Size::Half => keys_bytes + values_bytes <= HEAD_BYTES * 2 / 3,
-        Size::Large if keys_bytes < HEAD_BYTES / 2 => values_bytes <= BODY_BYTES,
-        // The keys of twice as many values would not fit.
-        Size::Large => keys_bytes < HEAD_BYTES && pages(values_bytes) == pages(held_bytes),
+        BlockSize::Small => keys_bytes + values_bytes <= HEAD_BYTES,
+        BlockSize::Half => keys_bytes + values_bytes <= HEAD_BYTES * 2 / 3,
+        BlockSize::Large if keys_bytes < HEAD_BYTES / 2 => values_bytes <= BODY_BYTES,
+        // The keys of twice as many values would not fit into the head.
+        BlockSize::Large => keys_bytes < HEAD_BYTES && page_count(values_bytes) == page_count(used_bytes),
     }
 }
 
 /// How many pages a body takes.
-fn pages(bytes: usize) -> usize {
-    (BEFORE_BODY_BYTES + bytes).div_ceil(SECTION_BYTES).next_power_of_two()
+fn page_count(bytes: usize) -> usize {
+    (BODY_OVERHEAD_BYTES + bytes).div_ceil(SECTION_BYTES).next_power_of_two()
 }
 
-fn checksum(last: &[u8], head: &[u8]) -> u32 {
+fn checksum(last_key: &[u8], head: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(last);
+    hasher.update(last_key);
     hasher.update(head);
     hasher.finalize()
 }
 
 #[cold]
-pub(super) fn changed() -> Error {
-    Error::Corrupted("a block is not as it was written".into())
+pub(super) fn corrupt_block() -> Error {
+    Error::Corrupted("checksum mismatch in a block".into())
 }

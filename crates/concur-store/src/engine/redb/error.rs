@@ -1,20 +1,22 @@
-//! redb's errors, in the engine's words.
+//! Conversion of redb's errors and panics into engine errors.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use redb::Error;
 
 use crate::engine::EngineError;
-use crate::files::says_no_room;
+use crate::files::is_out_of_space;
 
-pub(super) fn error<E: Into<Error>>(operation: &'static str) -> impl Fn(E) -> EngineError {
+pub(super) fn engine_error<E: Into<Error>>(operation: &'static str) -> impl Fn(E) -> EngineError {
     move |source| match source.into() {
-        Error::Corrupted(what) => EngineError::damaged(&what),
-        source => EngineError { operation, full: matches!(&source, Error::Io(error) if says_no_room(error)), message: source.to_string() },
+        Error::Corrupted(reason) => EngineError::damaged(&reason),
+        source => {
+            EngineError { operation, full: matches!(&source, Error::Io(error) if is_out_of_space(error)), message: source.to_string() }
+        }
     }
 }
 
-/// Damage may make the library panic before any checksum is compared.
-pub(super) fn caught<T>(run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(Error::Corrupted("a page makes no sense".into())))
+/// Converts a panic into an error: corruption may make redb panic before it compares any checksum.
+pub(super) fn catch_corruption<T>(run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(Error::Corrupted("a page is malformed".into())))
 }

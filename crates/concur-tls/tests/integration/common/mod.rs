@@ -1,6 +1,6 @@
-//! Listeners and those who dial them, over real sockets, with certificates that an authority of the test signs.
+//! Test helpers: listeners and dialers on real sockets, with certificates from a test CA.
 
-use concur_tls::{ClientName, Dialer, Rules, ServerTls, Stream, TlsOptions};
+use concur_tls::{ClientName, Dialer, ServerTls, Stream, TlsOptions, TlsPolicy};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose, SerialNumber};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tower_service::Service;
 
-/// A directory for a test; it goes, unless the test failed.
-pub(crate) struct Scratch(pub(crate) PathBuf);
+/// A temporary directory. It is removed unless the test fails.
+pub(crate) struct ScratchDir(pub(crate) PathBuf);
 
-impl Scratch {
+impl ScratchDir {
     pub(crate) fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("concur-tls-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
@@ -22,7 +22,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             let _ = std::fs::remove_dir_all(&self.0);
@@ -30,14 +30,14 @@ impl Drop for Scratch {
     }
 }
 
-/// An authority, whose certificates lie in a directory.
-pub(crate) struct Authority {
+/// A CA that writes its certificates to a directory.
+pub(crate) struct TestCa {
     pub(crate) issuer: CertifiedIssuer<'static, KeyPair>,
     directory: PathBuf,
     name: String,
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new(directory: &Path, name: &str) -> Self {
         let mut parameters = CertificateParams::new(Vec::new()).unwrap();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -52,7 +52,7 @@ impl Authority {
         self.directory.join(format!("{}.pem", self.name))
     }
 
-    /// Signs a certificate; it and its key are in files called so.
+    /// Issues a certificate, and writes it and its key to `{file}.crt` and `{file}.key`.
     pub(crate) fn sign(&self, file: &str, common_name: &str, host: &str, serial: u64) -> (PathBuf, PathBuf) {
         let key = KeyPair::generate().unwrap();
         let mut parameters = CertificateParams::new(vec![host.to_owned()]).unwrap();
@@ -67,22 +67,22 @@ impl Authority {
     }
 }
 
-pub(crate) fn options(pair: &(PathBuf, PathBuf), authority: Option<&Authority>) -> TlsOptions {
-    let trusted_ca_file = authority.map(Authority::file).unwrap_or_default();
+pub(crate) fn options(pair: &(PathBuf, PathBuf), ca: Option<&TestCa>) -> TlsOptions {
+    let trusted_ca_file = ca.map(TestCa::file).unwrap_or_default();
     TlsOptions { cert_file: pair.0.clone(), key_file: pair.1.clone(), trusted_ca_file, ..TlsOptions::default() }
 }
 
-/// A listener that echoes, and who was let in.
+/// Starts an echo server. Returns its address and a channel of the accepted clients' names.
 pub(crate) async fn listen(tls: ServerTls) -> (SocketAddr, mpsc::UnboundedReceiver<Option<ClientName>>) {
     let (listener, tls) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(tls));
     let address = listener.local_addr().unwrap();
-    let (let_in, names) = mpsc::unbounded_channel();
+    let (accepted, names) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         while let Ok((stream, from)) = listener.accept().await {
-            let (tls, let_in) = (tls.clone(), let_in.clone());
+            let (tls, accepted) = (tls.clone(), accepted.clone());
             tokio::spawn(async move {
                 let Some((mut stream, name)) = tls.accept(stream, from).await else { return };
-                let _ = let_in.send(name);
+                let _ = accepted.send(name);
                 let mut byte = [0];
                 while stream.read_exact(&mut byte).await.is_ok() && stream.write_all(&byte).await.is_ok() {}
             });
@@ -92,13 +92,13 @@ pub(crate) async fn listen(tls: ServerTls) -> (SocketAddr, mpsc::UnboundedReceiv
 }
 
 pub(crate) fn dialer(options: TlsOptions) -> Dialer {
-    Dialer::new(options, Rules::default(), false).unwrap()
+    Dialer::new(options, TlsPolicy::default(), false).unwrap()
 }
 
 pub(crate) async fn dial(dialer: &Dialer, to: SocketAddr) -> Result<Stream, String> {
     let uri = format!("https://localhost:{}", to.port()).parse().unwrap();
     let mut stream = dialer.connector().call(uri).await.map_err(|error| error.to_string())?.into_inner();
-    // With TLS 1.3 a caller is refused behind its own handshake.
+    // In TLS 1.3, a client learns of its rejection only after its side of the handshake completes.
     echo(&mut stream).await.map_err(|error| error.to_string())?;
     Ok(stream)
 }

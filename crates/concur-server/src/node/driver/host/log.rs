@@ -1,88 +1,91 @@
-//! The one log of a node: the records of all threads go into one frame and share one sync.
+//! The node's write-ahead log. The records of all threads share one frame and one sync.
 //!
-//! Once the engine holds more than at the last checkpoint and the log has grown by enough, the host replaces a group's records by a
-//! checkpoint, so that the log before it can be truncated. It asks one group at a time. The checkpoint comes in order with that group's
-//! records, so it replaces exactly those that it includes.
+//! Once the log has grown enough and the engine has stored more than at the last checkpoint, the host replaces a group's records with a
+//! checkpoint, so that the earlier log can be truncated. It requests one checkpoint at a time. A checkpoint arrives in order with its
+//! group's records, so it replaces exactly the records that it covers.
 
 use super::state::{Host, HostedGroup};
-use crate::node::driver::exchange::Notice;
+use crate::node::driver::host_messages::Notice;
 use crate::node::error::NodeError;
-use crate::node::measure::Synced;
+use crate::node::sync_observer::SyncTarget;
 use bytes::Bytes;
 use concur_core::GroupId;
-use concur_store::log::{BLOCK, LogError};
+use concur_store::log::{BLOCK_BYTES, LogError};
 use std::time::Instant;
 
-/// A quiet group gets a checkpoint once it holds back this many checkpoint intervals of the log.
-const QUIET_CHECKPOINTS: u64 = 4;
+/// An idle group is checkpointed once it prevents the truncation of this many checkpoint intervals of the log.
+const IDLE_CHECKPOINT_INTERVALS: u64 = 4;
 
 impl Host {
     pub(super) fn append(&mut self, group: GroupId, record: &[u8]) {
         self.group(group).logged_bytes += record.len() as u64;
-        self.parts.log.append(group, record);
+        self.resources.log.append(group, record);
     }
 
-    /// Persists what was appended, and lets the drivers go on that wait for it. `sent`: tasks of this thread have something to send.
-    pub(crate) async fn flush_log(&mut self, sent: bool) -> Result<(), NodeError> {
-        if self.parts.log.pending_bytes() > 0 {
-            if sent {
-                // Messages and replies leave while the disk works.
+    /// Persists the appended records and releases the drivers that wait for them. `has_outgoing` is true if tasks on this thread have data
+    /// to send.
+    pub(crate) async fn flush_log(&mut self, has_outgoing: bool) -> Result<(), NodeError> {
+        if self.resources.log.pending_bytes() > 0 {
+            if has_outgoing {
+                // Let messages and replies be sent while the disk is busy.
                 tokio::task::yield_now().await;
             }
             self.persist()?;
         }
-        self.owes_flush = false;
-        for driver in self.flushed.drain(..) {
+        self.needs_flush = false;
+        for driver in self.flush_waiters.drain(..) {
             let _ = driver.send(());
         }
         Ok(())
     }
 
-    /// Makes what was appended durable, and tells the replicas. On a full disk it stays in the log's buffer.
+    /// Makes the appended records durable and notifies the replicas. If the disk is full, the records stay in the log's buffer.
     pub(super) fn persist(&mut self) -> Result<(), NodeError> {
-        let parts = &mut self.parts;
-        let padding = (BLOCK - parts.log.pending_bytes() % BLOCK) as u64;
+        let parts = &mut self.resources;
+        let padding = (BLOCK_BYTES - parts.log.pending_bytes() % BLOCK_BYTES) as u64;
         match parts.log.write() {
             Ok(_) => {}
             Err(LogError::Full { .. }) => {
-                self.log_is_full(true);
+                self.set_log_full(true);
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
         }
-        let began = Instant::now();
+        let start = Instant::now();
         parts.log.sync()?;
-        let took = began.elapsed();
-        parts.synced.iter().for_each(|measure| measure(Synced::Log, took));
+        let elapsed = start.elapsed();
+        parts.sync_observers.iter().for_each(|observer| observer(SyncTarget::Log, elapsed));
         let mut synced = std::mem::take(&mut self.unsynced);
         if let Some(&(first, _)) = synced.first() {
-            // Frames are whole blocks. Uncounted, small ones would fill more segments between two checkpoints than the log uses again.
+            // Frames are padded to whole blocks. If padding were not counted, small frames would fill more segments between checkpoints
+            // than the log recycles.
             self.group(first).logged_bytes += padding;
         }
         synced.drain(..).for_each(|(group, through)| self.notify(group, Notice::Durable(group, through)));
         self.unsynced = synced;
-        self.log_is_full(self.parts.log.is_full());
-        self.look_at_checkpoints();
+        self.set_log_full(self.resources.log.is_full());
+        self.request_due_checkpoint();
         Ok(())
     }
 
-    /// Asks for a checkpoint of a group that logged much since its last one, or that holds old segments back.
-    fn look_at_checkpoints(&mut self) {
-        let checkpoint_bytes = self.parts.checkpoint_bytes;
-        if let Some((id, bytes)) = self.parts.log.take_checkpointed() {
+    /// Requests a checkpoint from a group that has logged enough since its last one, or that prevents old segments from being truncated.
+    fn request_due_checkpoint(&mut self) {
+        let checkpoint_bytes = self.resources.checkpoint_bytes;
+        if let Some((id, bytes)) = self.resources.log.take_completed_checkpoint() {
             let group = self.group(id);
-            tracing::debug!(group = group.name, bytes, "checkpoint of the log");
+            tracing::debug!(group = group.name, bytes, "wrote a log checkpoint");
             // Each checkpoint rewrites the retained records, so large checkpoints come less often.
-            group.checkpoint_at = checkpoint_bytes.max(2 * bytes);
+            group.checkpoint_threshold_bytes = checkpoint_bytes.max(2 * bytes);
         }
-        let log = &self.parts.log;
+        let log = &self.resources.log;
         if self.awaits_checkpoint || log.is_checkpointing() {
             return;
         }
-        let quiet = log.oldest_need().filter(|(_, at)| log.written().0 - at.0 > QUIET_CHECKPOINTS * checkpoint_bytes).map(|(id, _)| id);
-        let is_due = |id, group: &HostedGroup| match group.logged_bytes >= group.checkpoint_at {
+        let idle_group =
+            log.oldest_retained().filter(|(_, at)| log.written().0 - at.0 > IDLE_CHECKPOINT_INTERVALS * checkpoint_bytes).map(|(id, _)| id);
+        let is_due = |id, group: &HostedGroup| match group.logged_bytes >= group.checkpoint_threshold_bytes {
             true => group.condition.stored_at > group.checkpoint_stored,
-            false => quiet == Some(id),
+            false => idle_group == Some(id),
         };
         if let Some(id) = self.groups.iter().find_map(|(&id, group)| is_due(id, group).then_some(id)) {
             self.awaits_checkpoint = true;
@@ -90,10 +93,10 @@ impl Host {
         }
     }
 
-    /// Begins to replace the records of a group. The log writes the checkpoint along with new records.
+    /// Starts replacing a group's records. The log writes the checkpoint incrementally, along with new records.
     pub(crate) fn checkpoint(&mut self, id: GroupId, records: impl Iterator<Item = Bytes> + 'static) {
         self.awaits_checkpoint = false;
-        self.parts.log.checkpoint_lazily(id, records);
+        self.resources.log.checkpoint_lazily(id, records);
         let group = self.group(id);
         (group.logged_bytes, group.checkpoint_stored) = (0, group.condition.stored_at);
     }

@@ -1,12 +1,13 @@
-//! The names and client URLs of the other members, kept in the file `members`, so that a member that is down is still listed with them.
+//! The names and client URLs of the other members. They are stored in the file `members`, so that member lists still show them for a member
+//! that is down.
 //!
-//! A member's own hello is authoritative. Hellos also pass on what their senders know of third members, which fills gaps.
+//! A member's own hello is authoritative. Hellos also relay the attributes of other members, which fills gaps.
 
-use crate::node::peers::known::{Attributes, lock};
+use crate::node::peers::peer_info::{Attributes, lock};
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_proto::concur::peer::v1::MemberAttributes;
-use concur_store::dir::{read_checked, write_checked};
+use concur_store::dir::{read_checksummed, write_checksummed};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -27,10 +28,11 @@ pub(crate) struct AttributeStore {
 }
 
 impl AttributeStore {
-    /// Reads the file. A damaged one counts as empty, since the peers say it all again.
+    /// Reads the file. A corrupt file is treated as empty, because peers resend their attributes.
     pub(super) fn read(directory: &Path) -> Self {
         let path = directory.join("members");
-        let entries = read_checked(&path).ok().flatten().and_then(|bytes| Vec::<(u64, Attributes)>::from_bytes(&Bytes::from(bytes)).ok());
+        let entries =
+            read_checksummed(&path).ok().flatten().and_then(|bytes| Vec::<(u64, Attributes)>::from_bytes(&Bytes::from(bytes)).ok());
         let known: ByNode = entries.into_iter().flatten().collect();
         Self { path, written: Mutex::new(known.clone()), known: Mutex::new(known) }
     }
@@ -65,13 +67,13 @@ impl AttributeStore {
     fn write(&self) -> std::io::Result<()> {
         let mut written = lock(&self.written);
         let known = self.all();
-        write_checked(&self.path, &known.clone().into_iter().collect::<Vec<_>>().to_bytes())?;
+        write_checksummed(&self.path, &known.clone().into_iter().collect::<Vec<_>>().to_bytes())?;
         *written = known;
         Ok(())
     }
 }
 
-/// Keeps what a member list can show: few short texts, without anything that a terminal would act on.
+/// Limits attributes to what a member list can safely show: a few short strings without control characters.
 pub(super) fn sanitize(name: &str, client_urls: &[String], uids: impl Iterator<Item = u64>) -> Attributes {
     let is_printable = |text: &str| text.len() <= TEXT_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
     Attributes {

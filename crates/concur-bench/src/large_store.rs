@@ -1,0 +1,193 @@
+//! `concur bench large`: the duration and peak memory of each step on a store with millions of keys.
+//!
+//! Each system runs once on a fresh cluster. The generator loads the keys and overwrites a tenth of them. It then kills and restarts all
+//! nodes, so that the following steps start with cold in-process caches. Finally it reads random keys, watches the overwrites from their
+//! first revision with previous values, and compacts.
+//!
+//! There are no repeated rounds, and the page cache is not dropped: the kernel may still cache the files.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use concur_proto::etcdserverpb::kv_client::KvClient;
+use concur_proto::etcdserverpb::watch_client::WatchClient;
+use concur_proto::etcdserverpb::watch_request::RequestUnion;
+use concur_proto::etcdserverpb::{CompactionRequest, WatchCreateRequest, WatchRequest};
+use serde::Serialize;
+use tokio_stream::StreamExt;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint as Dial};
+
+use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
+use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
+use crate::load::{self, Plan, StopCondition};
+use crate::number_format::format_thousands;
+use crate::paced_puts::CALL_TIMEOUT;
+use crate::scale::dir_size_bytes;
+use crate::workload::{Workload, WorkloadSpec};
+use crate::{BenchError, LargeArgs, Latency, MachineInfo, SystemInfo, bulk_load, resource_usage};
+
+/// The key prefix and its exclusive range end.
+const KEY_RANGE: (&str, &str) = ("large/", "large0");
+const READERS: usize = 64;
+/// The timeout of the watch and of the compaction.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1800);
+const QUOTA_FLAG: &str = "--quota-backend-bytes";
+
+#[derive(Debug, Serialize)]
+pub(crate) struct LargeStoreReport {
+    pub(crate) machine: MachineInfo,
+    pub(crate) nodes: usize,
+    pub(crate) keys: u64,
+    pub(crate) value_bytes: usize,
+    pub(crate) ours: SystemSteps,
+    pub(crate) theirs: Option<SystemSteps>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct SystemSteps {
+    pub(crate) system: SystemInfo,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// The result of one step. Memory and disk use are the maximum over the nodes.
+#[derive(Debug, Serialize)]
+pub(crate) struct Step {
+    pub(crate) what: String,
+    pub(crate) took_seconds: f64,
+    /// The read latency; `None` for other steps.
+    pub(crate) latency: Option<Latency>,
+    /// Failed calls, reads that found no key, and events without their previous value.
+    pub(crate) errors: u64,
+    pub(crate) peak_resident_mib: f64,
+    /// Resident memory without mapped files, after the step.
+    pub(crate) anonymous_mib: f64,
+    pub(crate) disk_mib: f64,
+}
+
+/// A step's error count and latency.
+type StepOutcome = Result<(u64, Option<Latency>), BenchError>;
+
+/// Benchmarks each system, reporting every step through `log_progress`.
+pub(crate) fn run(args: &LargeArgs, log_progress: impl Fn(&str)) -> Result<LargeStoreReport, BenchError> {
+    with_scratch_dir(args.dir.as_ref(), args.keep, |dir| {
+        let machine = MachineInfo::detect(durable_filesystem(dir)?);
+        let theirs = if args.alone { None } else { Some(baseline_system(&args.programs)?) };
+        let turn = |system: SystemUnderTest| run_system(args, &with_quota(args, &system), &dir.join(&system.name), &log_progress);
+        let (ours, theirs) = (turn(concur_system(&args.programs)?)?, theirs.map(turn).transpose()?);
+        Ok(LargeStoreReport { machine, nodes: args.nodes, keys: args.keys, value_bytes: args.value_bytes, ours, theirs })
+    })
+}
+
+/// Raises the quota to four times the data size, and to at least 8 GiB, unless the user has set one.
+fn with_quota(args: &LargeArgs, system: &SystemUnderTest) -> SystemUnderTest {
+    let mut system = system.clone();
+    if !system.trailing_args.iter().any(|argument| argument.starts_with(QUOTA_FLAG)) {
+        system.trailing_args.push(format!("{QUOTA_FLAG}={}", args.keys.saturating_mul(4 * (args.value_bytes as u64 + 128)).max(8 << 30)));
+    }
+    system
+}
+
+fn run_system(args: &LargeArgs, system: &SystemUnderTest, dir: &Path, log_progress: &impl Fn(&str)) -> Result<SystemSteps, BenchError> {
+    let options = ClusterOptions { system, dir, traced: false, keep: args.keep, node_args: &vec![Vec::new(); args.nodes] };
+    let (mut cluster, mut steps) = (Cluster::start(options)?, Vec::new());
+    let mut step = |what: String, action: &mut dyn FnMut(&mut Cluster) -> StepOutcome| {
+        let step = measure_step(&mut cluster, dir, what, action)?;
+        let Step { what, took_seconds, peak_resident_mib, errors, .. } = &step;
+        log_progress(&format!("{} · {what} · {took_seconds:.1} s · peak {peak_resident_mib:.0} MiB · errors {errors}", system.name));
+        steps.push(step);
+        Ok::<(), BenchError>(())
+    };
+    let (shape, overwrite_count) =
+        (WorkloadSpec::new(Workload::Put, 0.0, KEY_RANGE.0, args.keys, args.value_bytes, 1), args.keys.div_ceil(10));
+    let (mut loaded, mut overwritten) = (0, 0);
+    for (verb, count, revision) in [("load", args.keys, &mut loaded), ("overwrite", overwrite_count, &mut overwritten)] {
+        step(format!("{verb} {} keys", format_thousands(count)), &mut |cluster| {
+            let written = bulk_load::load_keys(&cluster.endpoints(), &shape, count)?;
+            *revision = written.revision;
+            Ok((written.retries, None))
+        })?;
+    }
+    step("kill and restart".into(), &mut |cluster| cluster.restart_all(options).map(|()| (0, None)))?;
+    step(format!("read {} random keys", format_thousands(args.reads)), &mut |cluster| read_random_keys(args, cluster))?;
+    step(format!("watch {} old events with prev_kv", format_thousands(overwrite_count)), &mut |cluster| {
+        call_first_node(cluster, "the watch", async |channel| watch_history(channel, loaded + 1, overwrite_count).await)
+    })?;
+    step("compact".into(), &mut |cluster| {
+        let mut request = tonic::Request::new(CompactionRequest { revision: overwritten, physical: true });
+        request.set_timeout(STEP_TIMEOUT);
+        call_first_node(cluster, "the compaction", async |channel| KvClient::new(channel).compact(request).await.map(|_| 0))
+    })?;
+    Ok(SystemSteps { system: SystemInfo::of(system), steps })
+}
+
+fn measure_step(
+    cluster: &mut Cluster,
+    dir: &Path,
+    what: String,
+    action: &mut dyn FnMut(&mut Cluster) -> StepOutcome,
+) -> Result<Step, BenchError> {
+    resource_usage::reset_peak_rss(&cluster.pids())?;
+    let started_at = Instant::now();
+    let outcome = action(cluster);
+    let took_seconds = started_at.elapsed().as_secs_f64();
+    // Check the nodes first: an out-of-memory exit is more informative than the call that failed because of it.
+    cluster.check_alive()?;
+    let ((errors, latency), pids) = (outcome?, cluster.pids());
+    let disk_mib = (1..=pids.len()).map(|node| dir_size_bytes(&dir.join(format!("n{node}")))).max().unwrap_or(0) as f64 / 1048576.0;
+    let (peak_resident_mib, anonymous_mib) =
+        (resource_usage::largest_mib(&pids, "VmHWM:")?, resource_usage::largest_mib(&pids, "RssAnon:")?);
+    Ok(Step { what, took_seconds, latency, errors, peak_resident_mib, anonymous_mib, disk_mib })
+}
+
+fn read_random_keys(args: &LargeArgs, cluster: &Cluster) -> StepOutcome {
+    let report = load::run(&Plan {
+        endpoints: cluster.endpoints(),
+        clients: READERS,
+        connections: CONNECTIONS_MAX,
+        threads: 1,
+        workload: Workload::Get,
+        read_ratio: 1.0,
+        value_bytes: args.value_bytes,
+        keys: args.keys,
+        key_prefix: KEY_RANGE.0.into(),
+        seed: 1,
+        until: StopCondition::Operations(args.reads),
+        warm_up: Duration::ZERO,
+        rate: None,
+        timeout: CALL_TIMEOUT,
+        server_pids: Vec::new(),
+        populate_keys: false,
+        progress: false,
+    })?;
+    Ok((report.errors_total() + report.missing, Some(report.latency)))
+}
+
+/// Makes one long-running call to the first node. The call returns its error count.
+fn call_first_node(cluster: &Cluster, what: &str, call: impl AsyncFnOnce(Channel) -> Result<u64, Status>) -> StepOutcome {
+    let failed = |reason: &str| BenchError::Failed(format!("{what} failed: {reason}"));
+    let endpoint = Dial::from_shared(format!("http://{}", cluster.endpoints()[0])).map_err(|error| failed(&error.to_string()))?;
+    let response = load::runtime()?.block_on(async { tokio::time::timeout(STEP_TIMEOUT, call(endpoint.connect_lazy())).await });
+    let response = response.map_err(|_| failed(&format!("timed out after {} s", STEP_TIMEOUT.as_secs())))?;
+    Ok((response.map_err(|status| failed(status.message()))?, None))
+}
+
+/// Reads `events` events from `start_revision` on. Returns how many lacked their previous value.
+async fn watch_history(channel: Channel, start_revision: i64, events: u64) -> Result<u64, Status> {
+    let create =
+        WatchCreateRequest { key: KEY_RANGE.0.into(), range_end: KEY_RANGE.1.into(), start_revision, prev_kv: true, ..Default::default() };
+    let requests =
+        tokio_stream::once(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).chain(tokio_stream::pending());
+    // etcd sends up to 1,000 revisions per response, regardless of their size.
+    let mut responses = WatchClient::new(channel).max_decoding_message_size(usize::MAX).watch(requests).await?.into_inner();
+    let (mut seen, mut missing_prev_kv) = (0, 0);
+    while seen < events {
+        let response = responses.message().await?.ok_or_else(|| Status::aborted(format!("the stream ended after {seen} events")))?;
+        if response.canceled {
+            return Err(Status::aborted(format!("the server cancelled the watch after {seen} events: {}", response.cancel_reason)));
+        }
+        seen += response.events.len() as u64;
+        missing_prev_kv += response.events.iter().filter(|event| event.prev_kv.is_none()).count() as u64;
+    }
+    Ok(missing_prev_kv)
+}

@@ -1,0 +1,353 @@
+//! Report formatting: plain text for a load run, Markdown tables for the suites.
+
+use crate::comparison::{CaseResult, Comparison, MachineInfo, OPEN_LOOP_LOAD_FACTOR, Pairing, Pairings, Placement, SystemInfo};
+use crate::large_store::{self, LargeStoreReport};
+use crate::measurement::{Latency, LoadReport};
+use crate::number_format::format_thousands;
+use crate::pauses::{PauseEvent, PausesReport};
+use crate::ratios::PairedMetric;
+use crate::regions::{READ_LEVELS, RegionsReport};
+use crate::scale::{ScaleReport, ScaleStep};
+use crate::sync_trace::SyncCount;
+use std::fmt::Write;
+
+/// The minimum number of rounds for a publishable result.
+const PUBLISHABLE_ROUNDS_MIN: usize = 5;
+const THREE_NODES: &str = "three durable nodes";
+
+/// Formats a load run as a few lines of text.
+pub(crate) fn format_load(report: &LoadReport) -> String {
+    let mut text = String::new();
+    let mode = report.rate.map_or("closed loop".to_owned(), |rate| format!("open loop at {}/s", format_thousands(rate as u64)));
+    // Writing into a string cannot fail.
+    _ = writeln!(
+        text,
+        "{} · {} over {} to {} · {mode} · {}-byte values, {} keys · {:.1} s",
+        report.workload.name(),
+        pluralise(report.clients, "client"),
+        pluralise(report.connections, "connection"),
+        pluralise(report.endpoints.len(), "endpoint"),
+        report.value_bytes,
+        format_thousands(report.keys),
+        report.seconds
+    );
+    _ = writeln!(
+        text,
+        "operations  {}   {}/s   errors {}",
+        format_thousands(report.operations),
+        format_thousands(report.throughput.round() as u64),
+        format_errors(report)
+    );
+    _ = writeln!(text, "latency     {}", format_latency(&report.latency));
+    for (action, action_latency) in &report.by_action {
+        _ = writeln!(text, "  {action:<10}{}", format_latency(action_latency));
+    }
+    if report.missing > 0 {
+        _ = writeln!(text, "missing     {} gets found no key", format_thousands(report.missing));
+    }
+    if report.unsent > 0 {
+        _ = writeln!(
+            text,
+            "unsent      {} scheduled operations had no free client; their waiting time counts as latency",
+            format_thousands(report.unsent)
+        );
+    }
+    if let Some(servers) = &report.servers {
+        let resident: Vec<String> = servers.resident_mib.iter().map(|mib| format!("{mib:.0} MiB")).collect();
+        _ = writeln!(text, "servers     {:.1} µs CPU per operation   resident {}", servers.cpu_us_per_op, resident.join(", "));
+    }
+    if let Some(cpu) = report.generator_cpu_us_per_op {
+        _ = writeln!(text, "generator   {cpu:.1} µs CPU per operation");
+    }
+    text
+}
+
+fn pluralise(number: usize, noun: &str) -> String {
+    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
+}
+
+fn format_errors(report: &LoadReport) -> String {
+    if report.errors.is_empty() {
+        return "0".into();
+    }
+    let kinds: Vec<String> = report.errors.iter().map(|(kind, count)| format!("{kind} {}", format_thousands(*count))).collect();
+    format!("{} ({})", format_thousands(report.errors_total()), kinds.join(", "))
+}
+
+fn format_latency(latency: &Latency) -> String {
+    if latency.count == 0 {
+        return "no operation completed".into();
+    }
+    let [p50, p90, p99, p999, max] = [latency.p50_us, latency.p90_us, latency.p99_us, latency.p999_us, latency.max_us].map(format_micros);
+    format!("p50 {p50}   p90 {p90}   p99 {p99}   p99.9 {p999}   max {max}")
+}
+
+/// Formats a time in microseconds with a suitable unit.
+fn format_micros(us: f64) -> String {
+    match us {
+        us if us < 1_000.0 => format!("{us:.0} µs"),
+        us if us < 100_000.0 => format!("{:.2} ms", us / 1e3),
+        us if us < 1_000_000.0 => format!("{:.0} ms", us / 1e3),
+        us => format!("{:.2} s", us / 1e6),
+    }
+}
+
+/// Formats a comparison as Markdown, with one table per pair of systems.
+pub(crate) fn format_pairings(pairings: &Pairings) -> String {
+    std::iter::once(&pairings.first).chain(&pairings.others).map(format_pairing).collect::<Vec<_>>().join("\n")
+}
+
+fn format_pairing(Pairing { closed_loop: comparison, open_loop }: &Pairing) -> String {
+    let (ours, theirs) = (&comparison.ours, &comparison.theirs);
+    let machine = &comparison.machine;
+    let mut text = String::new();
+    _ = writeln!(
+        text,
+        "{} {} against {} {}, three durable nodes each, on the same machine as the load generator:",
+        ours.name, ours.version, theirs.name, theirs.version
+    );
+    _ = writeln!(
+        text,
+        "{}, {}, Linux {}, data on {}.",
+        machine.processor,
+        pluralise(machine.cores, "core"),
+        machine.kernel,
+        machine.filesystem
+    );
+    _ = writeln!(
+        text,
+        "{}-byte values, {} keys chosen at random; {} in alternating order, {} s per case after {} s of warm-up. Each cell shows the medians of {} / {}, then the median of the paired ratios (min–max).\n",
+        comparison.value_bytes,
+        format_thousands(comparison.keys),
+        pluralise(comparison.rounds, "round"),
+        comparison.seconds,
+        comparison.warm_up_seconds,
+        ours.name,
+        theirs.name
+    );
+    _ = writeln!(text, "| workload | clients | operations/s | p50 | p99 | server CPU per operation | resident per node |");
+    _ = writeln!(text, "| --- | --- | --- | --- | --- | --- | --- |");
+    for case in comparison.cases.iter().chain(open_loop) {
+        _ = writeln!(text, "{}", format_row(case));
+    }
+    _ = writeln!(
+        text,
+        "\nThe open loop offers {:.0} % of the peak throughput of the fastest etcd, or of the baseline if no etcd ran.",
+        100.0 * OPEN_LOOP_LOAD_FACTOR
+    );
+    if let Some(syncs) = &comparison.syncs {
+        _ = writeln!(text, "\nDisk syncs in an extra traced run with 64 writers:\n");
+        _ = writeln!(text, "| system | puts | fsync + fdatasync, three nodes | puts per sync | median sync time |");
+        _ = writeln!(text, "| --- | --- | --- | --- | --- |");
+        _ = writeln!(text, "{}", format_sync_row(&ours.name, &syncs.ours));
+        _ = writeln!(text, "{}", format_sync_row(&theirs.name, &syncs.theirs));
+    }
+    append_notes(&mut text, comparison, open_loop);
+    text
+}
+
+/// Formats the scaling report as Markdown.
+pub(crate) fn format_scaling(scaling: &ScaleReport) -> String {
+    let (ours, theirs) = (&scaling.ours, &scaling.theirs);
+    let mut text = format_setup(&scaling.machine, THREE_NODES, &ours.system, Some(&theirs.system));
+    _ = writeln!(
+        text,
+        "One run, in this order on one cluster; {}-byte values; windows of {} s at {} puts per second unless the row says otherwise. Each cell shows {} / {}.\n",
+        scaling.value_bytes, scaling.seconds, scaling.rate, ours.system.name, theirs.system.name
+    );
+    _ = writeln!(text, "| step | duration | latency of | p50 | p99 | max | resident, largest node | on disk, largest node | errors |");
+    _ = writeln!(text, "| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
+    for (ours, theirs) in ours.steps.iter().zip(&theirs.steps) {
+        let both = |format_value: &dyn Fn(&ScaleStep) -> String| format!("{} / {}", format_value(ours), format_value(theirs));
+        let cells = [
+            both(&|step| format!("{:.1} s", step.took_seconds)),
+            ours.measured.clone(),
+            both(&|step| format_micros(step.latency.p50_us)),
+            both(&|step| format_micros(step.latency.p99_us)),
+            both(&|step| format_micros(step.latency.max_us)),
+            both(&|step| format!("{:.0} MiB", step.resident_mib)),
+            both(&|step| format!("{:.0} MiB", step.disk_mib)),
+            both(&|step| format_thousands(step.errors)),
+        ];
+        _ = writeln!(text, "| {} | {} |", ours.what, cells.join(" | "));
+    }
+    text
+}
+
+/// Formats the pauses report as Markdown.
+pub(crate) fn format_pauses(pauses: &PausesReport) -> String {
+    let (ours, theirs) = (&pauses.ours, pauses.theirs.as_ref());
+    let mut text = format_setup(&pauses.machine, THREE_NODES, &ours.system, theirs.map(|theirs| &theirs.system));
+    let cell = theirs.map_or(String::new(), |theirs| format!(" Each cell shows {} / {}.", ours.system.name, theirs.system.name));
+    let (keys, value_bytes, rate) = (format_thousands(pauses.keys), pauses.value_bytes, format_thousands(pauses.rate as u64));
+    _ = writeln!(text, "{keys} keys with {value_bytes}-byte values, overwritten at {rate} puts per second.{cell}\n");
+    _ = writeln!(
+        text,
+        "| event | busy processes | duration | promoted after | put p50 | p99 | max | slowest single-block sync | max excluding disk stalls | failed |"
+    );
+    _ = writeln!(text, "|{}", " --- |".repeat(10));
+    for (index, ours) in ours.moments.iter().enumerate() {
+        let theirs = theirs.and_then(|theirs| theirs.moments.get(index));
+        let both = |format_value: &dyn Fn(&PauseEvent) -> String| match theirs {
+            Some(theirs) => format!("{} / {}", format_value(ours), format_value(theirs)),
+            None => format_value(ours),
+        };
+        let cells = [
+            both(&|instant| format!("{}{:.1} s", if instant.given_up { "over " } else { "" }, instant.took_seconds)),
+            ours.promoted_seconds
+                .map_or(String::new(), |_| both(&|instant| format!("{:.1} s", instant.promoted_seconds.unwrap_or_default()))),
+            both(&|instant| format_micros(instant.latency.p50_us)),
+            both(&|instant| format_micros(instant.latency.p99_us)),
+            both(&|instant| format_micros(instant.latency.max_us)),
+            both(&|instant| format_micros(instant.disk_max_us)),
+            both(&|instant| format_micros(instant.unstalled_max_us)),
+            both(&|instant| format_thousands(instant.errors)),
+        ];
+        _ = writeln!(text, "| {} | {} | {} |", ours.what, ours.busy, cells.join(" | "));
+    }
+    text
+}
+
+/// Formats the large-store report as Markdown.
+pub(crate) fn format_large_store(large: &LargeStoreReport) -> String {
+    let (ours, theirs) = (&large.ours, large.theirs.as_ref());
+    let mut text = format_setup(&large.machine, &pluralise(large.nodes, "durable node"), &ours.system, theirs.map(|theirs| &theirs.system));
+    let cell = theirs.map_or(String::new(), |theirs| format!(" Each cell shows {} / {}.", ours.system.name, theirs.system.name));
+    _ = writeln!(text, "One run; {}-byte values; memory and disk use of the largest node.{cell}\n", large.value_bytes);
+    _ = writeln!(text, "| step | duration | p50 | p99 | peak resident | resident after, without mapped files | on disk | errors |");
+    _ = writeln!(text, "|{}", " --- |".repeat(8));
+    for (index, ours) in ours.steps.iter().enumerate() {
+        let steps = [Some(ours), theirs.and_then(|theirs| theirs.steps.get(index))];
+        let both = |format_value: fn(&large_store::Step) -> Option<String>| {
+            steps.into_iter().flatten().filter_map(format_value).collect::<Vec<_>>().join(" / ")
+        };
+        let cells = [
+            both(|step| Some(format!("{:.1} s", step.took_seconds))),
+            both(|step| step.latency.map(|latency| format_micros(latency.p50_us))),
+            both(|step| step.latency.map(|latency| format_micros(latency.p99_us))),
+            both(|step| Some(format!("{:.0} MiB", step.peak_resident_mib))),
+            both(|step| Some(format!("{:.0} MiB", step.anonymous_mib))),
+            both(|step| Some(format!("{:.0} MiB", step.disk_mib))),
+            both(|step| Some(format_thousands(step.errors))),
+        ];
+        _ = writeln!(text, "| {} | {} |", ours.what, cells.join(" | "));
+    }
+    text
+}
+
+/// Formats the latency of each read level in each region as Markdown.
+pub(crate) fn format_regions(regions: &RegionsReport) -> String {
+    let RegionsReport { machine, system, regions } = regions;
+    let (processor, cores, kernel, filesystem) =
+        (&machine.processor, pluralise(machine.cores, "core"), &machine.kernel, &machine.filesystem);
+    let nodes = regions.iter().map(|region| region.nodes).sum::<usize>();
+    let mut text = format!(
+        "{} {}, {nodes} durable nodes on one machine, with injected delays that emulate their regions: {processor}, {cores}, Linux {kernel}, data on \
+         {filesystem}. Each cell shows p50 / p99.\n\n",
+        system.name, system.version
+    );
+    let names: Vec<&str> = regions.iter().map(|region| region.name).collect();
+    _ = writeln!(text, "| clients in | nodes | round trip to {} | put | {} |", names.join(", "), READ_LEVELS.join(" | "));
+    _ = writeln!(text, "|{}", " --- |".repeat(4 + READ_LEVELS.len()));
+    for region in regions {
+        let percentiles = |latency: &Latency| format!("{} / {}", format_micros(latency.p50_us), format_micros(latency.p99_us));
+        let round_trips: Vec<String> = region.apart_ms.iter().map(|ms| format!("{ms} ms")).collect();
+        let reads: Vec<String> = READ_LEVELS.iter().filter_map(|level| region.reads.get(level)).map(percentiles).collect();
+        _ = writeln!(
+            text,
+            "| {} | {} | {} | {} | {} |",
+            region.name,
+            region.nodes,
+            round_trips.join(", "),
+            percentiles(&region.put),
+            reads.join(" | ")
+        );
+    }
+    text
+}
+
+/// Describes the benchmarked systems and the machine.
+fn format_setup(machine: &MachineInfo, nodes: &str, ours: &SystemInfo, theirs: Option<&SystemInfo>) -> String {
+    let versus = theirs.map_or(String::new(), |theirs| format!(" against {} {}", theirs.name, theirs.version));
+    let (processor, cores, kernel, filesystem) =
+        (&machine.processor, pluralise(machine.cores, "core"), &machine.kernel, &machine.filesystem);
+    let each = if theirs.is_some() { " each" } else { "" };
+    format!(
+        "{} {}{versus}, {nodes}{each}, on the same machine as the load generator: {processor}, {cores}, Linux {kernel}, data on {filesystem}.\n",
+        ours.name, ours.version
+    )
+}
+
+fn append_notes(text: &mut String, comparison: &Comparison, open_loop: &[CaseResult]) {
+    if comparison.rounds < PUBLISHABLE_ROUNDS_MIN {
+        _ = writeln!(text, "\nFewer than {PUBLISHABLE_ROUNDS_MIN} rounds: treat these figures as a rough estimate.");
+    }
+    for case in comparison.cases.iter().chain(open_loop).filter(|case| case.errors.ours + case.errors.theirs > 0) {
+        let (name, clients) = (case.case.workload.name(), case.case.clients);
+        _ = writeln!(text, "\nErrors at {name}, {clients} clients: {} and {}.", case.errors.ours, case.errors.theirs);
+    }
+    if let Some(syncs) = &comparison.syncs {
+        for (system, count) in [(&comparison.ours, &syncs.ours), (&comparison.theirs, &syncs.theirs)] {
+            if count.syncs == 0 {
+                _ = writeln!(
+                    text,
+                    "\n**{} acknowledged {} puts without a single disk sync: it was not durable.**",
+                    system.name, count.puts
+                );
+            }
+        }
+    }
+}
+
+fn format_row(result: &CaseResult) -> String {
+    let index = match result.case.placement {
+        Placement::Spread => "",
+        Placement::Leader => " at the leader",
+        Placement::Follower => " at a follower",
+    };
+    let cells = [
+        format_cell(&result.throughput, |per_s| format_thousands(per_s.round() as u64)),
+        format_cell(&result.p50_us, format_micros),
+        format_cell(&result.p99_us, format_micros),
+        format_cell(&result.server_cpu_us_per_op, |us| format!("{us:.1} µs")),
+        format_cell(&result.resident_mib, |mib| format!("{mib:.0} MiB")),
+    ];
+    let clients = match result.ours.first().and_then(|report| report.rate) {
+        Some(rate) => format!("open loop, {}/s", format_thousands(rate as u64)),
+        None => format!("{}{index}", result.case.clients),
+    };
+    format!("| {} | {clients} | {} |", result.case.workload.name(), cells.join(" | "))
+}
+
+fn format_cell(paired: &Option<PairedMetric>, format_value: impl Fn(f64) -> String) -> String {
+    let Some(paired) = paired else { return "not measured".into() };
+    let (ours, theirs) = (format_value(paired.ours), format_value(paired.theirs));
+    format!("{ours} / {theirs} · **{:.2}×** ({:.2}–{:.2})", paired.ratio, paired.ratio_min, paired.ratio_max)
+}
+
+fn format_sync_row(name: &str, count: &SyncCount) -> String {
+    let (puts, syncs) = (format_thousands(count.puts), format_thousands(count.syncs));
+    format!("| {name} | {puts} | {syncs} | {:.1} | {} |", count.puts_per_sync, format_micros(count.sync_p50_us))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ratios::pair_metric;
+
+    #[test]
+    fn numbers_use_separators_and_suitable_units() {
+        assert_eq!([0, 999, 1_000, 1_234_567].map(format_thousands), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!(
+            [0.4, 283.2, 1_530.0, 43_000.0, 250_000.0, 2_500_000.0].map(format_micros),
+            ["0 µs", "283 µs", "1.53 ms", "43.00 ms", "250 ms", "2.50 s"]
+        );
+    }
+
+    #[test]
+    fn cell_shows_both_medians_and_the_ratio_range() {
+        let figures = pair_metric([(Some(300.0), Some(600.0)), (Some(240.0), Some(600.0)), (Some(330.0), Some(600.0))]);
+        assert_eq!(format_cell(&figures, format_micros), "300 µs / 600 µs · **0.50×** (0.40–0.55)");
+        assert_eq!(format_cell(&None, format_micros), "not measured");
+    }
+}

@@ -1,0 +1,339 @@
+//! Connections to a cluster: endpoints, timeouts, authentication, and exit codes for failed requests.
+
+use crate::exit::{Exit, Failure, Outcome};
+use clap::Args;
+use concur::{TlsOptions, TlsPolicy};
+use concur_proto::etcdserverpb as pb;
+use concur_proto::etcdserverpb::auth_client::AuthClient;
+use concur_proto::etcdserverpb::cluster_client::ClusterClient;
+use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use concur_tls::Dialer;
+use std::error::Error;
+use std::path::PathBuf;
+use std::time::Duration;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status};
+
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
+/// The timeout for checking whether a server has a leader, after a request has failed.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The maximum size of a response.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 30;
+
+/// The flags shared by all commands that connect to a cluster.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ConnectArgs {
+    /// Cluster endpoints, tried in order [default: the running demo's, or 127.0.0.1:2379]
+    #[arg(long, env = "CONCUR_ENDPOINTS", value_delimiter = ',', value_parser = validate_endpoint, value_name = "HOST:PORT,…")]
+    pub(crate) endpoints: Vec<String>,
+    /// Request timeout, in seconds or with a unit (5, 500ms, 2min)
+    #[arg(long, env = "CONCUR_TIMEOUT", value_parser = parse_timeout, default_value = "5s", value_name = "DURATION")]
+    pub(crate) timeout: Duration,
+    /// User name and password for authentication
+    #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
+    pub(crate) user: Option<String>,
+    #[command(flatten)]
+    tls: ClientTlsArgs,
+}
+
+/// Client TLS; setting any of these flags also enables TLS for endpoints without a scheme
+#[derive(Debug, Clone, Default, Args)]
+struct ClientTlsArgs {
+    /// CA certificates for verifying servers [default: the system's trust store]
+    #[arg(long, env = "CONCUR_CACERT", value_name = "FILE", hide_short_help = true)]
+    cacert: Option<PathBuf>,
+    /// Client certificate file
+    #[arg(long, env = "CONCUR_CERT", value_name = "FILE", hide_short_help = true)]
+    cert: Option<PathBuf>,
+    /// Client key file
+    #[arg(id = "tls-key", long = "key", env = "CONCUR_KEY", value_name = "FILE", hide_short_help = true)]
+    key: Option<PathBuf>,
+    /// Skip server certificate verification
+    #[arg(long, env = "CONCUR_INSECURE_SKIP_TLS_VERIFY", hide_short_help = true)]
+    insecure_skip_tls_verify: bool,
+}
+
+impl ClientTlsArgs {
+    fn is_set(&self) -> bool {
+        self.cacert.is_some() || self.cert.is_some() || self.key.is_some() || self.insecure_skip_tls_verify
+    }
+
+    fn dialer(&self) -> Outcome<Dialer> {
+        if !self.is_set() {
+            return Ok(Dialer::default());
+        }
+        let file = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
+        let options = TlsOptions {
+            cert_file: file(&self.cert),
+            key_file: file(&self.key),
+            trusted_ca_file: file(&self.cacert),
+            ..TlsOptions::default()
+        };
+        let dialer = Dialer::new(options, TlsPolicy::default(), self.insecure_skip_tls_verify);
+        dialer.map_err(|error| Failure::new(Exit::Invalid, error.to_string()))
+    }
+}
+
+/// Parses an endpoint into `host:port`, or `https://host:port` for TLS.
+pub(crate) fn endpoint(text: &str) -> Result<String, String> {
+    let address = concur_tls::address(text);
+    if concur_tls::unix_path(&address).is_some_and(|path| !path.is_empty()) {
+        return Ok(address);
+    }
+    validate_endpoint(text).map(|text| concur_tls::address(&text))
+}
+
+/// Validates an endpoint but keeps its scheme, because the TLS flags apply only to endpoints without one.
+fn validate_endpoint(text: &str) -> Result<String, String> {
+    let is_port = |port: &str| port.parse::<u16>().is_ok();
+    match concur_tls::host_port(text).rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && !host.contains("//") && is_port(port) => Ok(text.trim_end_matches('/').to_owned()),
+        _ => Err("expected HOST:PORT, http://HOST:PORT or https://HOST:PORT".into()),
+    }
+}
+
+/// Parses a duration with a unit, or a number of seconds.
+pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
+    concur::parse_duration(text).or_else(|| concur::parse_duration(&format!("{text}s")))
+}
+
+pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let max = Duration::from_secs(24 * 3600);
+    let duration = parse_seconds(text).filter(|duration| !duration.is_zero() && *duration <= max);
+    duration.ok_or_else(|| "expected seconds or a duration with a unit, up to one day: 5, 500ms, 2min".into())
+}
+
+impl ConnectArgs {
+    /// Returns the addresses to try.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        if !self.endpoints.is_empty() {
+            return self.endpoints.iter().map(|endpoint| self.address(endpoint)).collect();
+        }
+        crate::demo::endpoints().unwrap_or_else(|| vec![self.address(DEFAULT_ENDPOINT)])
+    }
+
+    /// Builds the dialer from the TLS flags.
+    pub(crate) fn dialer(&self) -> Outcome<Dialer> {
+        self.tls.dialer()
+    }
+
+    /// Returns an endpoint's address. If a TLS flag is set, an endpoint without a scheme uses TLS.
+    fn address(&self, endpoint: &str) -> String {
+        if self.tls.is_set() && !endpoint.contains("://") { format!("https://{endpoint}") } else { concur_tls::address(endpoint) }
+    }
+
+    /// Connects to the first reachable server. An authentication failure is final, since the other servers would fail too.
+    pub(crate) async fn connect(&self) -> Outcome<Connection> {
+        let (endpoints, mut last_error) = (self.endpoints(), String::new());
+        for endpoint in &endpoints {
+            match self.connect_to(endpoint).await {
+                Ok(connection) => return Ok(connection),
+                Err(failure) if failure.is(Exit::Unreachable) => last_error = failure.into_message(),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Failure::new(Exit::Unreachable, format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "))))
+    }
+
+    /// Connects to one server.
+    pub(crate) async fn connect_to(&self, endpoint: &str) -> Outcome<Connection> {
+        let to = Endpoint::from_shared(concur_tls::url(endpoint)).map_err(|error| unreachable_failure(error.to_string()))?;
+        let to = to.connect_timeout(self.timeout);
+        let dialer = self.dialer()?;
+        let channel = tokio::time::timeout(self.timeout, to.connect_with_connector(dialer.connector()))
+            .await
+            .map_err(|_| unreachable_failure(TIMEOUT_MESSAGE))?;
+        let channel = channel.map_err(|error| unreachable_failure(root_cause(&error)))?;
+        let interceptor = TokenInterceptor(self.authenticate(channel.clone()).await?);
+        let channel = InterceptedService::new(channel, interceptor.clone());
+        Ok(Connection { channel, interceptor, endpoint: endpoint.to_owned(), timeout: self.timeout })
+    }
+
+    /// Returns the auth token for the native API, or an empty string without `--user`.
+    pub(crate) async fn auth_token(&self) -> Outcome<String> {
+        if self.user.is_none() {
+            return Ok(String::new());
+        }
+        let TokenInterceptor(token) = self.connect().await?.interceptor;
+        Ok(token.and_then(|token| token.to_str().ok().map(str::to_owned)).unwrap_or_default())
+    }
+
+    /// Authenticates the user. Returns no token if authentication is disabled.
+    async fn authenticate(&self, channel: Channel) -> Outcome<Option<MetadataValue<Ascii>>> {
+        let Some((name, password)) = self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, ""))) else { return Ok(None) };
+        let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
+        let mut client = AuthClient::new(channel);
+        match tokio::time::timeout(self.timeout, client.authenticate(request)).await {
+            Ok(Ok(response)) => Ok(response.into_inner().token.parse().ok()),
+            Ok(Err(status)) if status.code() == Code::FailedPrecondition => Ok(None),
+            Ok(Err(status)) => Err(Failure::new(exit_for_code(status.code()), status.message())),
+            Err(_) => Err(unreachable_failure(TIMEOUT_MESSAGE)),
+        }
+    }
+}
+
+/// The start of the status message for a write that was applied but whose response is too large.
+const APPLIED_PREFIX: &str = "concur: the write was applied";
+const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
+const CONNECT_HINT: &str = "Check that the cluster is running, or set --endpoints";
+
+fn unreachable_failure(reason: impl Into<String>) -> Failure {
+    Failure::new(Exit::Unreachable, reason)
+}
+
+/// Maps a gRPC status code to an exit code.
+fn exit_for_code(code: Code) -> Exit {
+    match code {
+        Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => Exit::Invalid,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => Exit::Unreachable,
+        _ => Exit::Failure,
+    }
+}
+
+/// Returns the innermost source of an error, which is the most specific.
+fn root_cause(error: &dyn Error) -> String {
+    let mut error = error;
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
+/// Runs a command's future on a new single-threaded runtime.
+pub(crate) fn block_on(future: impl Future<Output = Outcome>) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?.block_on(future)
+}
+
+/// Whether a request that got no response may have had an effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    /// The request has no effect.
+    Read,
+    /// The request may have been applied, or may still be applied.
+    Write,
+}
+
+/// Adds the auth token, if there is one, to each request.
+#[derive(Debug, Clone)]
+pub(crate) struct TokenInterceptor(Option<MetadataValue<Ascii>>);
+
+impl Interceptor for TokenInterceptor {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(token) = &self.0 {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        Ok(request)
+    }
+}
+
+/// A connection to one server.
+#[derive(Debug, Clone)]
+pub(crate) struct Connection {
+    pub(crate) channel: InterceptedService<Channel, TokenInterceptor>,
+    interceptor: TokenInterceptor,
+    pub(crate) endpoint: String,
+    pub(crate) timeout: Duration,
+}
+
+/// Creates a generated gRPC client on a connection, with the response size limit raised.
+macro_rules! client {
+    ($client:ident, $link:expr) => {
+        $client::new($link.channel.clone()).max_decoding_message_size($crate::connection::RESPONSE_BYTES_MAX)
+    };
+}
+pub(crate) use client;
+
+impl Connection {
+    /// Awaits a call, subject to the timeout. If no response arrives, diagnoses the cause.
+    pub(crate) async fn call<T>(&self, kind: RequestKind, call: impl Future<Output = Result<Response<T>, Status>>) -> Outcome<T> {
+        self.call_with_metadata(kind, call).await.map(Response::into_inner)
+    }
+
+    /// Like [`call`](Self::call), but keeps the response metadata.
+    pub(crate) async fn call_with_metadata<T>(
+        &self,
+        kind: RequestKind,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Outcome<Response<T>> {
+        match tokio::time::timeout(self.timeout, call).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(status)) => Err(self.failure(kind, &status).await),
+            Err(_) => Err(self.failure(kind, &Status::deadline_exceeded("no response within --timeout")).await),
+        }
+    }
+
+    /// Converts the status of a failed request into a message and an exit code.
+    pub(crate) async fn failure(&self, kind: RequestKind, status: &Status) -> Failure {
+        match exit_for_code(status.code()) {
+            Exit::Unreachable => self.diagnose_no_response(kind, status).await,
+            // The input was valid and only the response is missing, so use the exit code of any write without a response.
+            Exit::Invalid if status.message().starts_with(APPLIED_PREFIX) => Failure::new(Exit::Unreachable, status.message()),
+            exit => Failure::new(exit, status.message()),
+        }
+    }
+
+    async fn diagnose_no_response(&self, kind: RequestKind, status: &Status) -> Failure {
+        let cause = if status.source().is_some() { root_cause(status) } else { status.message().to_owned() };
+        let at = &self.endpoint;
+        let outcome_note = match kind {
+            RequestKind::Read => "",
+            RequestKind::Write => "; it is not known whether the write was or will be applied",
+        };
+        if self.is_leaderless().await {
+            return Failure::new(Exit::NoQuorum, format!("{at} has no leader or no quorum: {cause}{outcome_note}"));
+        }
+        Failure::new(Exit::Unreachable, format!("no response from {at}: {cause}{outcome_note}"))
+    }
+
+    /// Whether the server reports no leader, which in a leaderless strategy means no quorum.
+    async fn is_leaderless(&self) -> bool {
+        let mut client = client!(MaintenanceClient, self);
+        let status = tokio::time::timeout(DIAGNOSIS_TIMEOUT, client.status(pb::StatusRequest {})).await;
+        matches!(status, Ok(Ok(status)) if status.get_ref().leader == 0)
+    }
+
+    /// Returns this server's member list.
+    pub(crate) async fn members(&self) -> Outcome<Vec<pb::Member>> {
+        let mut client = client!(ClusterClient, self);
+        let list = pb::MemberListRequest { linearizable: false };
+        Ok(self.call(RequestKind::Read, client.member_list(list)).await?.members)
+    }
+
+    /// Returns a member's name, or its hexadecimal ID if it has none.
+    pub(crate) async fn member_name(&self, id: u64) -> String {
+        let members = self.members().await.unwrap_or_default();
+        members.into_iter().find(|member| member.id == id && !member.name.is_empty()).map_or(format!("{id:x}"), |member| member.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_default_to_seconds() {
+        for (text, millis) in [("5", 5_000), ("0.5", 500), ("5s", 5_000), ("500 ms", 500), ("1m30s", 90_000)] {
+            assert_eq!(parse_timeout(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+        for text in ["0", "", "-1", "five", "2 days", "25h", "5 5"] {
+            assert!(parse_timeout(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn endpoints_accept_addresses_and_urls() {
+        for (text, address) in [("127.0.0.1:2379", "127.0.0.1:2379"), ("http://a:1/", "a:1"), ("https://a:1/", "https://a:1")] {
+            assert_eq!(endpoint(text).as_deref(), Ok(address), "{text}");
+        }
+        assert_eq!(endpoint("[::1]:2379").as_deref(), Ok("[::1]:2379"));
+        for text in ["ftp://a:1", "a", ":1", "a:b", "a:70000", ""] {
+            assert!(endpoint(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests that the commands, keys, flags and system files in the documentation match the code.
+
+use crate::Cli;
+use crate::config::values::values;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
+use concur::{Document, System};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// Returns the name and text of each user-facing page.
+fn pages() -> Vec<(String, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let top = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root.join(name));
+    let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+    let read = |path: std::path::PathBuf| {
+        let text = std::fs::read_to_string(&path).unwrap();
+        (path.file_name().unwrap().to_string_lossy().into_owned(), text)
+    };
+    docs.chain(top).map(read).collect()
+}
+
+fn page(name: &str) -> String {
+    pages().into_iter().find(|(page, _)| page == name).unwrap().1
+}
+
+/// Splits a page into its fenced blocks, as language and text, and the prose between them.
+fn split_fenced_blocks(page: &str) -> (Vec<(&str, &str)>, Vec<&str>) {
+    let parts: Vec<&str> = page.split("```").collect();
+    let fenced = parts.iter().skip(1).step_by(2).map(|part| part.split_once('\n').unwrap());
+    (fenced.collect(), parts.iter().copied().step_by(2).collect())
+}
+
+/// Splits a shell line into simple commands of unquoted words, at pipes, separators and redirections. Comments are dropped.
+fn split_shell_commands(line: &str) -> Vec<Vec<String>> {
+    let (mut commands, mut word, mut quote) = (vec![Vec::new()], None::<String>, None);
+    for character in line.chars() {
+        match character {
+            _ if quote == Some(character) => quote = None,
+            _ if quote.is_some() => word.get_or_insert_default().push(character),
+            '\'' | '"' => {
+                quote = Some(character);
+                word.get_or_insert_default();
+            }
+            '#' if word.is_none() => break,
+            ' ' | '\n' | ';' | '|' | '&' | '>' => {
+                commands.last_mut().unwrap().extend(word.take());
+                if !matches!(character, ' ' | '\n') {
+                    commands.push(Vec::new());
+                }
+            }
+            _ => word.get_or_insert_default().push(character),
+        }
+    }
+    commands.last_mut().unwrap().extend(word);
+    commands
+}
+
+/// Returns the command's words if it runs `concur`.
+fn concur_arguments(mut words: Vec<String>) -> Option<Vec<String>> {
+    let variables = words.iter().take_while(|word| word.contains('=') && !word.starts_with('-')).count();
+    words.drain(..variables);
+    for cargo in [&["cargo", "run", "--"][..], &["cargo", "run", "--release", "--"]] {
+        if words.iter().take(cargo.len()).eq(cargo) {
+            words.splice(..cargo.len(), ["concur".to_owned()]);
+        }
+    }
+    words.first().is_some_and(|program| program == "concur" || program == "target/release/concur").then_some(words)
+}
+
+#[test]
+fn documented_commands_parse() {
+    let (mut seen, mut failures) = (0, Vec::new());
+    for (name, text) in pages() {
+        let (fenced, prose) = split_fenced_blocks(&text);
+        for (_, block) in fenced.iter().filter(|(language, _)| *language == "console") {
+            let lines = block.replace("\\\n", "");
+            for command in
+                lines.lines().filter_map(|line| line.strip_prefix("$ ")).flat_map(split_shell_commands).filter_map(concur_arguments)
+            {
+                seen += 1;
+                if let Err(error) = Cli::try_parse_from(&command) {
+                    failures.push(format!("{name}: {}\n{error}", command.join(" ")));
+                }
+            }
+        }
+        // In prose, uppercase words are placeholders and commands may be incomplete.
+        let spans = prose.iter().flat_map(|part| part.split('`').skip(1).step_by(2));
+        for span in spans.filter(|span| span.starts_with("concur ") && !span.contains('…')) {
+            let command = split_shell_commands(span).swap_remove(0);
+            seen += 1;
+            if let Err(error) = Cli::try_parse_from(&command)
+                && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
+            {
+                failures.push(format!("{name}: {span}\n{error}"));
+            }
+        }
+    }
+    assert!(seen >= 100, "only {seen} commands");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn documented_systems_are_valid() {
+    let mut seen = 0;
+    for (name, text) in pages() {
+        for (_, block) in split_fenced_blocks(&text).0.iter().filter(|(language, text)| *language == "toml" && text.contains("[[members]]"))
+        {
+            seen += 1;
+            let errors: Vec<_> = Document::read(block).findings().iter().filter(|finding| finding.is_error()).cloned().collect();
+            assert!(errors.is_empty(), "{name}: {errors:?}\n{block}");
+        }
+    }
+    assert!(seen >= 3, "only {seen} systems");
+}
+
+/// Returns each key in the reference tables as `table.key`, with its default if that is a literal value.
+fn documented_keys(page: &str) -> Vec<(String, Option<&str>)> {
+    let (mut tables, mut keys) = (Vec::new(), Vec::new());
+    for line in page.lines() {
+        if line.starts_with('#') {
+            tables = line.split('`').skip(1).step_by(2).map(|table| table.trim_matches(['[', ']'])).collect();
+        } else if let Some((key, rest)) = line.strip_prefix("| `").and_then(|line| line.split_once("` | ")) {
+            let default = rest.strip_prefix('`').and_then(|rest| rest.split_once('`')).map(|(default, _)| default);
+            // Under a heading that covers different tables, rows give the full key path.
+            let full = |table: &&str| if key.contains('.') { key.to_owned() } else { format!("{table}.{key}") };
+            keys.extend(tables.iter().map(|table| (full(table), default)));
+        }
+    }
+    keys
+}
+
+#[test]
+fn every_key_and_default_is_documented() {
+    let text = page("configuration.md");
+    let keys = documented_keys(&text);
+    // This example uses every kind of list entry.
+    let example = split_fenced_blocks(&text).0.into_iter().find(|(_, block)| block.starts_with("# regions.toml")).unwrap().1;
+    let system = System::from_toml(&format!("{example}\n[quorums]\naccept = 2\n")).unwrap();
+    for (field, _) in values(&system).into_iter().chain(values(&System::default())) {
+        let mut field: String = field.chars().filter(|c| !"[]0123456789".contains(*c)).collect();
+        if let Some(rest) = field.strip_prefix("regions.") {
+            field = format!("regions.NAME.{}", rest.split_once('.').unwrap().1);
+        }
+        assert!(keys.iter().any(|(key, _)| *key == field), "docs/configuration.md lacks {field}");
+    }
+    let mut tables = BTreeMap::<&str, BTreeSet<String>>::new();
+    for (key, default) in keys.iter().filter(|(key, _)| !["members.", "namespace.", "regions."].iter().any(|list| key.starts_with(list))) {
+        let (table, key) = key.rsplit_once('.').unwrap();
+        tables.entry(table).or_default().extend(default.map(|default| format!("{key} = {default}\n")));
+    }
+    let table = |(name, lines): (&str, BTreeSet<String>)| format!("[{name}]\n{}", lines.into_iter().collect::<String>());
+    let file: String = tables.into_iter().filter(|(_, lines)| !lines.is_empty()).map(table).collect();
+    assert_eq!(System::from_toml(&file).unwrap(), System::default(), "{file}");
+}
+
+#[test]
+fn every_serve_flag_and_default_is_documented() {
+    let text = page("configuration.md");
+    let program = Cli::command();
+    let serve = program.find_subcommand("serve").unwrap();
+    let mentioned: BTreeSet<&str> = text.split('`').skip(1).step_by(2).map(|span| span.split(' ').next().unwrap()).collect();
+    for argument in serve.get_arguments() {
+        let Some(long) = argument.get_long().filter(|long| !["help", "version"].contains(long)) else { continue };
+        assert!(mentioned.contains(format!("--{long}").as_str()), "docs/configuration.md lacks --{long}");
+        let variable = format!("CONCUR_{}", long.to_uppercase().replace('-', "_"));
+        assert_eq!(argument.get_env().unwrap(), variable.as_str());
+        let row = text.lines().find(|line| line.starts_with("| `--") && line.contains(&format!("`--{long}"))).unwrap();
+        for default in argument.get_default_values().iter().filter(|_| argument.get_action().takes_values()) {
+            assert!(row.contains(&format!("| `{}` |", default.to_string_lossy())), "--{long} has the default {default:?}: {row}");
+        }
+    }
+}

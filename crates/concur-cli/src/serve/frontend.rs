@@ -1,0 +1,65 @@
+//! The flags of the client frontend, named as in etcd.
+
+use clap::Args;
+use concur::{HttpRules, ServeLimits, ServeOptions};
+use std::time::Duration;
+
+/// Clients
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Clients")]
+pub(crate) struct FrontendArgs {
+    /// URLs that serve only metrics and health checks
+    #[arg(long, env = "CONCUR_LISTEN_METRICS_URLS", value_name = "URL,…", value_delimiter = ',')]
+    pub(super) listen_metrics_urls: Vec<String>,
+    /// Allowed CORS origins; `*` allows all
+    #[arg(long, env = "CONCUR_CORS", value_name = "ORIGIN,…", value_delimiter = ',', default_value = "*")]
+    cors: Vec<String>,
+    /// Allowed Host headers for plain HTTP requests; `*` allows all
+    #[arg(long, env = "CONCUR_HOST_WHITELIST", value_name = "HOST,…", value_delimiter = ',', default_value = "*")]
+    host_whitelist: Vec<String>,
+    /// Serve the etcd API as JSON under /v3/
+    #[arg(long, env = "CONCUR_ENABLE_GRPC_GATEWAY", value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    enable_grpc_gateway: bool,
+    /// Maximum concurrent requests and streams per connection
+    #[arg(long, env = "CONCUR_MAX_CONCURRENT_STREAMS", value_name = "COUNT", default_value_t = 4096)]
+    max_concurrent_streams: u32,
+    /// Maximum open connections; further connections are rejected with an error
+    #[arg(long, env = "CONCUR_MAX_CONNECTIONS", value_name = "COUNT", default_value_t = 8192)]
+    max_connections: usize,
+    /// Number of threads that serve client connections, including the main thread
+    #[arg(long = "serve-threads", env = "CONCUR_SERVE_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub(super) threads: u16,
+    /// Interval between keepalive pings on an idle connection; 0s disables them
+    #[arg(long, env = "CONCUR_GRPC_KEEPALIVE_INTERVAL", value_parser = parse_interval, value_name = "TIME", default_value = "2h")]
+    grpc_keepalive_interval: Duration,
+    /// Time to wait for the response to a keepalive ping
+    #[arg(long, env = "CONCUR_GRPC_KEEPALIVE_TIMEOUT", value_parser = parse_interval, value_name = "TIME", default_value = "20s")]
+    grpc_keepalive_timeout: Duration,
+    /// Minimum interval between a client's pings; clients that ping more often are disconnected; 0s disables the limit
+    #[arg(long, env = "CONCUR_GRPC_KEEPALIVE_MIN_TIME", value_parser = parse_interval, value_name = "TIME", default_value = "5s")]
+    grpc_keepalive_min_time: Duration,
+    /// Interval between progress notifications to idle watchers that request them
+    #[arg(long, env = "CONCUR_WATCH_PROGRESS_NOTIFY_INTERVAL", value_parser = parse_interval, value_name = "TIME", default_value = "10min")]
+    watch_progress_notify_interval: Duration,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    concur::parse_duration(text).ok_or_else(|| "expected a duration with a unit, such as 20s".into())
+}
+
+impl FrontendArgs {
+    /// Applies the flags to the node's options.
+    pub(super) fn apply(&self, options: &mut ServeOptions) {
+        options.http = HttpRules { cors: self.cors.clone(), hosts: self.host_whitelist.clone(), gateway: self.enable_grpc_gateway };
+        options.serve = ServeLimits {
+            connections_max: self.max_connections,
+            streams_max: self.max_concurrent_streams,
+            ping_interval: self.grpc_keepalive_interval,
+            ping_time_max: self.grpc_keepalive_timeout,
+            ping_apart_min: self.grpc_keepalive_min_time,
+            threads: self.threads.into(),
+            ..ServeLimits::default()
+        };
+        options.notify_interval = Some(self.watch_progress_notify_interval);
+    }
+}

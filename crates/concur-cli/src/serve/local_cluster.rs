@@ -1,0 +1,33 @@
+//! Runs all members in one process, to try out a system file whose addresses are all local.
+
+use super::{is_loopback, process, run_failure, shutdown_signal};
+use crate::exit::{Exit, Failure, Outcome};
+use concur::System;
+
+/// Whether the system has several members, none of which is reachable from other machines.
+pub(super) fn can_run(system: &System) -> bool {
+    let is_local = |address: &String| address.is_empty() || is_loopback(address);
+    system.members.len() > 1 && system.members.iter().all(|member| is_local(&member.peer) && is_local(&member.client))
+}
+
+/// Runs every member until the process receives a shutdown signal.
+pub(super) fn run(system: &System) -> Outcome {
+    process::raise_open_file_limit();
+    process::configure_allocators();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?;
+    runtime.block_on(async {
+        tracing::info!("--name is not set: running all members in this process");
+        let cluster = system.concur().await.map_err(run_failure)?;
+        tokio::select! {
+            ready = cluster.ready() => ready.map_err(run_failure)?,
+            () = shutdown_signal() => return cluster.stop().await.map_err(run_failure),
+        }
+        for member in cluster.members() {
+            let addresses: Vec<String> = member.client_addresses().iter().map(ToString::to_string).collect();
+            tracing::info!(name = member.name(), addresses = addresses.join(","), "ready to serve client requests");
+        }
+        shutdown_signal().await;
+        cluster.stop().await.map_err(run_failure)
+    })
+}

@@ -1,0 +1,141 @@
+//! Text and JSON summaries of snapshots, restores and recoveries.
+
+use concur::offline::{EtcdSummary, RecoveredGroup, RestoredNamespace, SnapshotInfo, Summary};
+use serde_json::{Value, json};
+use std::path::Path;
+
+pub(super) fn namespace_of(summary: &Summary) -> Option<&'static str> {
+    (summary.group.0 == 0).then_some("default")
+}
+
+pub(super) fn headline(summary: &Summary, bytes: u64) -> String {
+    format!("revision {}   epoch {}   {} entries   {bytes} bytes", summary.revision, summary.configuration.epoch.0, summary.entries)
+}
+
+pub(super) fn format_members(configuration: &concur_peers::Configuration) -> String {
+    configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn details(summary: &Summary) -> String {
+    let Summary { cluster, node, group, configuration, order, hash, .. } = summary;
+    format!(
+        "of cluster {cluster:x}, made by {node:x}, group {:x}, ordered {order}, hash {hash:016x}\n{}: {}\n",
+        group.0,
+        configuration.strategy,
+        format_members(configuration)
+    )
+}
+
+pub(super) fn summary_json(summary: &Summary, file: &Path, bytes: u64) -> Value {
+    json!({
+        "file": file.display().to_string(),
+        "namespace": namespace_of(summary),
+        "group": format!("{:x}", summary.group.0),
+        "revision": summary.revision,
+        "epoch": summary.configuration.epoch.0,
+        "entries": summary.entries,
+        "bytes": bytes,
+        "hash": format!("{:016x}", summary.hash),
+        "cluster": format!("{:x}", summary.cluster),
+        "node": format!("{:x}", summary.node),
+        "strategy": summary.configuration.strategy,
+        "order": summary.order,
+        "logged_ms": summary.logged_ms,
+        "members": summary.configuration.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn restored_json(restored: &RestoredNamespace) -> Value {
+    json!({
+        "namespace": restored.namespace,
+        "revision": restored.from.as_ref().map(SnapshotInfo::revision),
+        "epoch_before": restored.from.as_ref().and_then(SnapshotInfo::epoch).map(|epoch| epoch.0),
+        "epoch": restored.after.epoch.0,
+        "strategy": restored.after.strategy,
+        "members": restored.after.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNamespace]) -> String {
+    let mut text = format!("created the data directory of {name}: {}\n", data_dir.display());
+    for RestoredNamespace { namespace, from, after } in restored {
+        text += &match from {
+            Some(snapshot) => {
+                let before = snapshot.epoch().map_or("from etcd".into(), |epoch| format!("epoch {}", epoch.0));
+                let (revision, epoch) = (snapshot.revision(), after.epoch.0);
+                format!(
+                    "{namespace}: revision {revision}, {before} → {}{epoch}, {}: {}\n",
+                    if snapshot.epoch().is_none() { "epoch " } else { "" },
+                    after.strategy,
+                    format_members(after)
+                )
+            }
+            None => format!("{namespace}: empty\n"),
+        };
+    }
+    text
+}
+
+pub(super) fn forced_json(data_dir: &Path, forced: &RecoveredGroup) -> Value {
+    json!({
+        "namespace": concur::offline::namespace_name(data_dir, forced.group),
+        "group": format!("{:x}", forced.group.0),
+        "epoch_before": forced.before.epoch.0,
+        "epoch": forced.after.epoch.0,
+        "revision_kept": forced.kept_revision,
+        "revision": forced.revision,
+        "strategy": forced.after.strategy,
+        "members_before": forced.before.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
+        "members": forced.after.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn forced_text(data_dir: &Path, forced: &[RecoveredGroup]) -> String {
+    let mut text = String::new();
+    for RecoveredGroup { group, before, after, revision, kept_revision } in forced {
+        let namespace = concur::offline::namespace_name(data_dir, *group);
+        let epochs = format!("epoch {} → {}", before.epoch.0, after.epoch.0);
+        text += &format!("{namespace}: {epochs}, {} → {}\n", format_members(before), format_members(after));
+        let from_log = if kept_revision < revision {
+            format!(": {kept_revision} from the last checkpoint, the rest from the log")
+        } else {
+            String::new()
+        };
+        text += &format!("{namespace}: continues at revision {revision}{from_log}\n");
+    }
+    let name = forced.first().and_then(|forced| forced.after.members.first()).map_or("NAME", |member| &member.name);
+    text + &format!(
+        "next: start {name} on {} with `concur serve`, as before; then add members with `concur member add`, each with an empty data directory.\n\
+         Never start the other members on their old data directories: delete or archive them\n",
+        data_dir.display()
+    )
+}
+
+pub(super) fn etcd_headline(summary: &EtcdSummary, bytes: u64) -> String {
+    let EtcdSummary { revision, keys, versions, leases, .. } = summary;
+    let compacted = if summary.compacted > 0 { format!(", compacted to {}", summary.compacted) } else { String::new() };
+    format!("etcd's format   revision {revision}{compacted}   {keys} keys in {versions} versions   {leases} leases   {bytes} bytes")
+}
+
+pub(super) fn etcd_details(summary: &EtcdSummary) -> String {
+    let checked = if summary.hash_checked { "SHA-256 verified" } else { "SHA-256 not checked" };
+    let version = Some(&summary.storage_version).filter(|version| !version.is_empty());
+    let storage = version.map(|version| format!("storage {version}, ")).unwrap_or_default();
+    format!("{storage}{checked}, hash {:016x}\n", summary.hash)
+}
+
+pub(super) fn etcd_json(summary: &EtcdSummary, file: &Path, bytes: u64) -> Value {
+    json!({
+        "file": file.display().to_string(),
+        "format": "etcd",
+        "revision": summary.revision,
+        "compacted": summary.compacted,
+        "keys": summary.keys,
+        "versions": summary.versions,
+        "leases": summary.leases,
+        "bytes": bytes,
+        "storage_version": summary.storage_version,
+        "hash_checked": summary.hash_checked,
+        "hash": format!("{:016x}", summary.hash),
+    })
+}

@@ -1,0 +1,96 @@
+//! `TokenTracker` maintains a client's read token, so that later requests are ordered after its earlier reads and writes.
+
+use bytes::Bytes;
+use concur_core::{Freshness, HistoryMismatch, ReadToken, Wire};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The client's read token, shared between its clones.
+#[derive(Debug, Default)]
+pub(crate) struct TokenTracker(Mutex<TrackedToken>);
+
+#[derive(Debug, Default)]
+struct TrackedToken {
+    token: ReadToken,
+    /// The cluster has moved to another history. Writes no longer carry the token, and reads that depend on it are rejected until it is
+    /// reset.
+    is_invalid: bool,
+}
+
+impl TokenTracker {
+    /// The token for a read at this level.
+    pub(crate) fn token_for_read(&self, level: Freshness) -> Bytes {
+        let tracked = self.lock();
+        if level.uses_token() && !tracked.token.is_empty() { tracked.token.to_bytes() } else { Bytes::new() }
+    }
+
+    /// The token for a command.
+    pub(crate) fn token_for_write(&self) -> Bytes {
+        let tracked = self.lock();
+        if tracked.is_invalid || tracked.token.is_empty() { Bytes::new() } else { tracked.token.to_bytes() }
+    }
+
+    /// Merges the token of a response.
+    pub(crate) fn merge_response(&self, token: &Bytes) {
+        if let Some(response) = Some(token).filter(|token| !token.is_empty()).and_then(|token| ReadToken::from_bytes(token).ok()) {
+            let mut tracked = self.lock();
+            let is_mismatch = tracked.token.merge_response(&response).is_err();
+            tracked.is_invalid |= is_mismatch;
+        }
+    }
+
+    /// Records that a member rejected the token because of a history mismatch.
+    pub(crate) fn invalidate(&self) {
+        self.lock().is_invalid = true;
+    }
+
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.lock().is_invalid
+    }
+
+    pub(crate) fn token(&self) -> ReadToken {
+        self.lock().token.clone()
+    }
+
+    pub(crate) fn merge(&self, token: &ReadToken) -> Result<(), HistoryMismatch> {
+        self.lock().token.join(token)
+    }
+
+    pub(crate) fn reset(&self) {
+        *self.lock() = TrackedToken::default();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, TrackedToken> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_core::{Epoch, Frontier, GroupId, Position};
+
+    fn token(history: u64, count: u64) -> ReadToken {
+        let mut token = ReadToken::default();
+        let applied = Frontier::slots(Epoch(history), count);
+        token.record(Position { cluster: 1, group: GroupId(1), history: Epoch(history), applied }, false);
+        token
+    }
+
+    #[test]
+    fn token_of_another_history_is_kept_until_reset() {
+        let tracker = TokenTracker::default();
+        assert!(tracker.token_for_write().is_empty() && tracker.token_for_read(Freshness::Causal).is_empty());
+        tracker.merge_response(&token(0, 5).to_bytes());
+        assert!(!tracker.token_for_write().is_empty() && tracker.token_for_read(Freshness::Strong).is_empty());
+        tracker.merge_response(&token(1000, 1).to_bytes());
+        assert_eq!(
+            (tracker.token(), tracker.token_for_write().is_empty()),
+            (token(0, 5), true),
+            "writes continue, and reads are rejected with the old token"
+        );
+        assert!(!tracker.token_for_read(Freshness::Causal).is_empty());
+        tracker.reset();
+        tracker.merge_response(&token(1000, 1).to_bytes());
+        assert_eq!(tracker.token(), token(1000, 1));
+    }
+}

@@ -1,0 +1,151 @@
+//! Read consistency levels.
+
+use crate::{Frontier, Malformed, parse_duration, show_duration};
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// How fresh a read must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Level {
+    /// Serializable: the contacted member responds immediately from its applied state, which may be stale.
+    Eventual,
+    /// Linearizable: the read sees every write that was acknowledged before it began.
+    Strong,
+}
+
+impl Level {
+    /// Both levels.
+    pub const ALL: [Self; 2] = [Self::Strong, Self::Eventual];
+
+    /// The level's name in configuration files, flags and responses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Strong => "strong",
+            Self::Eventual => "eventual",
+        }
+    }
+}
+
+/// The consistency levels that a read can request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub enum Freshness {
+    /// Linearizable: the read sees every write that was acknowledged before it began.
+    #[default]
+    Strong,
+    /// Bounded staleness: the read sees every write that was acknowledged longer ago than this.
+    Bounded(Duration),
+    /// The read sees every read and write recorded in its [token](crate::ReadToken).
+    Causal,
+    /// The read is at least as recent as the reads recorded in its token.
+    Monotonic,
+    /// The read sees every write recorded in its token.
+    ReadYourWrites,
+    /// The read sees a committed state, which may be stale.
+    Eventual,
+}
+
+impl Freshness {
+    /// One example of each level.
+    pub const ALL: [Self; 6] =
+        [Self::Strong, Self::Bounded(Duration::from_secs(1)), Self::Causal, Self::Monotonic, Self::ReadYourWrites, Self::Eventual];
+
+    /// The level's name in configuration files, flags and responses, without the staleness bound.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Strong => "strong",
+            Self::Bounded(_) => "bounded",
+            Self::Causal => "causal",
+            Self::Monotonic => "monotonic",
+            Self::ReadYourWrites => "read-your-writes",
+            Self::Eventual => "eventual",
+        }
+    }
+
+    /// Whether the level depends on a read token.
+    pub fn uses_token(self) -> bool {
+        matches!(self, Self::Causal | Self::Monotonic | Self::ReadYourWrites)
+    }
+}
+
+/// The format of configuration files, flags and responses: the name, followed by the bound for `bounded`.
+impl fmt::Display for Freshness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())?;
+        let Self::Bounded(age) = self else { return Ok(()) };
+        let formatted = show_duration(*age).replace(' ', "");
+        if parse_duration(&formatted) == Some(*age) { write!(f, "={formatted}") } else { write!(f, "={}ns", age.as_nanos()) }
+    }
+}
+
+/// Parsing is case-insensitive, and also accepts etcd's names for the levels.
+impl FromStr for Freshness {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let malformed = Malformed { what: "read level" };
+        let text = text.trim().to_lowercase().replace('_', "-");
+        if let Some((name, age)) = text.split_once(['=', ':']) {
+            let age = parse_duration(age).filter(|_| name.trim() == "bounded");
+            return age.map(Self::Bounded).ok_or(malformed);
+        }
+        match &text[..] {
+            "linearizable" => Ok(Self::Strong),
+            "serializable" => Ok(Self::Eventual),
+            "bounded" => Err(malformed),
+            name => Self::ALL.into_iter().find(|level| level.name() == name).ok_or(malformed),
+        }
+    }
+}
+
+impl From<Level> for Freshness {
+    fn from(level: Level) -> Self {
+        match level {
+            Level::Strong => Self::Strong,
+            Level::Eventual => Self::Eventual,
+        }
+    }
+}
+
+/// The consistency requirement of a read. A replica receives every read in this form, including reads at a [`Level`].
+///
+/// Levels that depend on a client's [token](crate::ReadToken) differ only in which position they take from the token. The replica serves
+/// such a read once it has applied that position: [`Consistency::After`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Consistency {
+    /// Linearizable: the read sees every write that was acknowledged before it began.
+    Strong,
+    /// Bounded staleness: the read sees every write that was acknowledged longer ago than this.
+    Bounded(Duration),
+    /// The read sees everything up to this position, which some member has applied. The position must belong to the same history.
+    After(Frontier),
+    /// Serializable: the contacted member responds immediately from its applied state, which may be stale.
+    Eventual,
+}
+
+impl From<Level> for Consistency {
+    fn from(level: Level) -> Self {
+        match level {
+            Level::Strong => Self::Strong,
+            Level::Eventual => Self::Eventual,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn levels_round_trip_through_text() {
+        for level in Freshness::ALL {
+            assert_eq!(level.to_string().parse(), Ok(level));
+        }
+        let odd = Freshness::Bounded(Duration::from_nanos(1_234_567));
+        assert_eq!((odd.to_string().parse(), " Bounded = 1m30s".parse()), (Ok(odd), Ok(Freshness::Bounded(Duration::from_secs(90)))));
+        assert_eq!(("READ_YOUR_WRITES".parse(), "serializable".parse()), (Ok(Freshness::ReadYourWrites), Ok(Freshness::Eventual)));
+        for invalid in ["", "bounded", "bounded=", "bounded=2", "causal=2s", "weak"] {
+            assert!(invalid.parse::<Freshness>().is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Read tokens: the positions that a client has read and written, which it carries from member to member.
+//!
+//! A token holds a position for each namespace that the client has used. A member that has applied that position can respond without
+//! contacting other members, and the client still sees all its earlier reads and writes. A client can pass the token as text to another
+//! client, which then sees at least as much.
+//!
+//! Positions are comparable only within one history. Restoring a snapshot or forcing a new cluster after quorum loss starts a new history,
+//! which may lack the token's position. A token therefore also identifies its cluster and history, and a member rejects foreign tokens.
+
+use crate::{Consistency, Epoch, Freshness, Frontier, GroupId, Malformed, Reader, Wire, wire_struct};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// The version of the encoding.
+const VERSION: u8 = 1;
+/// The maximum number of ranges that a token keeps beyond a lane's prefix. Excess ranges are rounded up, so that the token stays short.
+const RANGES_MAX: usize = 4;
+/// The maximum size of a token that is parsed.
+const BYTES_MAX: usize = 64 << 10;
+
+/// The positions that a client has read and written in each namespace that it used. All belong to one cluster and one history.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ReadToken {
+    /// The cluster; 0 if the token is empty.
+    cluster: u64,
+    positions: BTreeMap<GroupId, GroupPosition>,
+}
+
+/// The applied position of the responding member in one namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Position {
+    /// The cluster.
+    pub cluster: u64,
+    /// The namespace's group.
+    pub group: GroupId,
+    /// The epoch in which the group's history began; 0 if it was never restored.
+    pub history: Epoch,
+    /// The applied frontier.
+    pub applied: Frontier,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct GroupPosition {
+    history: Epoch,
+    seen: Frontier,
+    written: Frontier,
+}
+
+wire_struct!(GroupPosition { history, seen, written });
+
+/// A token belongs to a different history than the member's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HistoryMismatch;
+
+impl fmt::Display for HistoryMismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "the token belongs to another history: this cluster was restored or force-recovered after losing its quorum, and may lack the token's position; retry without a token",
+        )
+    }
+}
+
+impl std::error::Error for HistoryMismatch {}
+
+impl ReadToken {
+    /// Whether the token records no read and no write.
+    pub fn is_empty(&self) -> bool {
+        self.positions.is_empty()
+    }
+
+    /// Records a response at this position: to a write if `is_write`, otherwise to a read.
+    pub fn record(&mut self, at: Position, is_write: bool) {
+        let Position { cluster, group, history, applied } = at;
+        if self.cluster != cluster {
+            *self = Self { cluster, ..Self::default() };
+        }
+        let entry = self.positions.entry(group).or_default();
+        if entry.history != history {
+            *entry = GroupPosition { history, ..GroupPosition::default() };
+        }
+        let known = if is_write { &mut entry.written } else { &mut entry.seen };
+        known.join(&applied);
+        known.round_up(RANGES_MAX);
+    }
+
+    /// Merges another client's token. Its reads and writes both count as reads of this client.
+    ///
+    /// # Errors
+    ///
+    /// [`HistoryMismatch`] if `other` belongs to a different cluster or history. This token is then unchanged.
+    pub fn join(&mut self, other: &Self) -> Result<(), HistoryMismatch> {
+        self.merge(other, false)
+    }
+
+    /// Merges the token of a response to this client. Its writes count as this client's writes.
+    ///
+    /// # Errors
+    ///
+    /// [`HistoryMismatch`] if `response` belongs to a different cluster or history. This token is then unchanged.
+    pub fn merge_response(&mut self, response: &Self) -> Result<(), HistoryMismatch> {
+        self.merge(response, true)
+    }
+
+    fn merge(&mut self, other: &Self, is_own: bool) -> Result<(), HistoryMismatch> {
+        let differs =
+            |(group, entry): (&GroupId, &GroupPosition)| self.positions.get(group).is_some_and(|known| known.history != entry.history);
+        if !self.is_empty() && !other.is_empty() && (self.cluster != other.cluster || other.positions.iter().any(differs)) {
+            return Err(HistoryMismatch);
+        }
+        for (&group, GroupPosition { history, seen, written }) in &other.positions {
+            for (applied, is_write) in [(seen, false), (written, is_own)] {
+                if *applied != Frontier::default() {
+                    self.record(Position { cluster: other.cluster, group, history: *history, applied: applied.clone() }, is_write);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The consistency requirement of a read at this level in this namespace.
+    ///
+    /// # Errors
+    ///
+    /// [`HistoryMismatch`] if the level uses the token, and the token belongs to a different cluster or history.
+    pub fn consistency(&self, level: Freshness, cluster: u64, group: GroupId, history: Epoch) -> Result<Consistency, HistoryMismatch> {
+        Ok(match level {
+            Freshness::Strong => Consistency::Strong,
+            Freshness::Bounded(age) => Consistency::Bounded(age),
+            Freshness::Eventual => Consistency::Eventual,
+            Freshness::Causal | Freshness::Monotonic | Freshness::ReadYourWrites => {
+                self.required_frontier(level, cluster, group, history)?.map_or(Consistency::Eventual, Consistency::After)
+            }
+        })
+    }
+
+    /// The frontier that a read or write in this namespace must follow at this level; `None` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// [`HistoryMismatch`] if the token belongs to a different cluster or history.
+    pub fn required_frontier(
+        &self,
+        level: Freshness,
+        cluster: u64,
+        group: GroupId,
+        history: Epoch,
+    ) -> Result<Option<Frontier>, HistoryMismatch> {
+        if self.is_empty() {
+            return Ok(None);
+        }
+        let entry = self.positions.get(&group);
+        if self.cluster != cluster || entry.is_some_and(|entry| entry.history != history) {
+            return Err(HistoryMismatch);
+        }
+        let Some(GroupPosition { seen, written, .. }) = entry else { return Ok(None) };
+        let mut after = if level == Freshness::ReadYourWrites { Frontier::default() } else { seen.clone() };
+        if level != Freshness::Monotonic {
+            after.join(written);
+        }
+        Ok((after != Frontier::default()).then_some(after))
+    }
+}
+
+impl Wire for ReadToken {
+    fn put(&self, out: &mut Vec<u8>) {
+        let from = out.len();
+        VERSION.put(out);
+        self.cluster.put(out);
+        self.positions.put(out);
+        let hash = checksum(&out[from..]);
+        hash.put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        let malformed = Malformed { what: "token" };
+        let mut all = r.clone();
+        let before = r.remaining();
+        if u8::get(r)? != VERSION {
+            return Err(malformed);
+        }
+        let this = Self { cluster: Wire::get(r)?, positions: Wire::get(r)? };
+        let read = all.slice(before - r.remaining())?;
+        if u32::get(r)? == checksum(&read) { Ok(this) } else { Err(malformed) }
+    }
+}
+
+/// A short checksum (FNV-1a) that detects truncated or mistyped tokens.
+fn checksum(bytes: &[u8]) -> u32 {
+    bytes.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
+}
+
+/// Formats the token as hexadecimal digits; an empty token gives an empty string.
+impl fmt::Display for ReadToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_empty() {
+            return Ok(());
+        }
+        self.to_bytes().iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl FromStr for ReadToken {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let malformed = Malformed { what: "token" };
+        let digits = text.trim().as_bytes();
+        if digits.is_empty() {
+            return Ok(Self::default());
+        }
+        if digits.len() / 2 > BYTES_MAX || !digits.len().is_multiple_of(2) {
+            return Err(malformed);
+        }
+        let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
+        let bytes: Option<Vec<u8>> = digits.chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
+        Self::from_bytes(&bytes.ok_or(malformed)?.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn position(group: u64, history: u64, count: u64) -> Position {
+        Position { cluster: 7, group: GroupId(group), history: Epoch(history), applied: Frontier::slots(Epoch(history + 2), count) }
+    }
+
+    fn required_count(token: &ReadToken, level: Freshness, group: u64) -> Result<Option<u64>, HistoryMismatch> {
+        let after = token.required_frontier(level, 7, GroupId(group), Epoch(0))?;
+        Ok(after.map(|after| after.count()))
+    }
+
+    #[test]
+    fn each_level_requires_its_own_frontier() {
+        let mut token = ReadToken::default();
+        assert_eq!(required_count(&token, Freshness::Causal, 1), Ok(None));
+        token.record(position(1, 0, 5), false);
+        token.record(position(1, 0, 3), true);
+        token.record(position(1, 0, 4), false);
+        token.record(position(2, 0, 9), true);
+        let levels = [Freshness::Causal, Freshness::Monotonic, Freshness::ReadYourWrites];
+        assert_eq!(levels.map(|level| required_count(&token, level, 1)), [Ok(Some(5)), Ok(Some(5)), Ok(Some(3))]);
+        assert_eq!(levels.map(|level| required_count(&token, level, 2)), [Ok(Some(9)), Ok(None), Ok(Some(9))]);
+        assert_eq!(levels.map(|level| required_count(&token, level, 3)), [Ok(None); 3]);
+        let mut other = ReadToken::default();
+        other.record(position(1, 0, 1), true);
+        assert_eq!(other.join(&token), Ok(()));
+        assert_eq!(
+            levels.map(|level| required_count(&other, level, 1)),
+            [Ok(Some(5)), Ok(Some(5)), Ok(Some(1))],
+            "another client's writes do not count as this client's"
+        );
+    }
+
+    #[test]
+    fn token_of_another_history_is_rejected() {
+        let mut token = ReadToken::default();
+        token.record(position(1, 1000, 5), true);
+        let is_accepted =
+            |token: &ReadToken, cluster, history| token.required_frontier(Freshness::Causal, cluster, GroupId(1), Epoch(history)).is_ok();
+        assert!(is_accepted(&token, 7, 1000) && !is_accepted(&token, 7, 0) && !is_accepted(&token, 8, 1000));
+        let mut restored = ReadToken::default();
+        restored.record(position(1, 2000, 1), false);
+        assert_eq!(
+            (token.merge_response(&restored), token.join(&restored)),
+            (Err(HistoryMismatch), Err(HistoryMismatch)),
+            "histories must not be merged"
+        );
+        assert!(is_accepted(&token, 7, 1000));
+        token.record(position(1, 2000, 1), false);
+        assert!(is_accepted(&token, 7, 2000) && !is_accepted(&token, 7, 1000), "the later history replaces the earlier one");
+    }
+
+    #[test]
+    fn token_round_trips_as_text_and_detects_corruption() {
+        let mut token = ReadToken::default();
+        assert_eq!((token.to_string(), "".parse()), (String::new(), Ok(ReadToken::default())));
+        token.record(position(1, 0, 5), false);
+        token.record(position(9, 0, 1 << 40), true);
+        let text = token.to_string();
+        assert_eq!((text.parse().as_ref(), text.to_uppercase().parse().as_ref()), (Ok(&token), Ok(&token)));
+        for entry in 0..text.len() {
+            let truncated: Result<ReadToken, _> = text[..entry].parse();
+            assert!(entry == 0 || truncated.is_err(), "truncated at {entry}");
+            let other = if &text[entry..=entry] == "0" { "1" } else { "0" };
+            let changed: Result<ReadToken, _> = format!("{}{other}{}", &text[..entry], &text[entry + 1..]).parse();
+            assert!(changed.is_err(), "changed at {entry}");
+        }
+        assert!("zz".parse::<ReadToken>().is_err());
+    }
+}

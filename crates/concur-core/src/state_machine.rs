@@ -1,0 +1,282 @@
+//! The state machine that a group replicates.
+
+use crate::{Corrupt, EncodedEntries, Footprint, StoredState};
+use bytes::{Bytes, BytesMut};
+use std::sync::Arc;
+
+/// A deterministic application whose commands a group replicates, such as a key-value store or a counter.
+///
+/// Every replica applies conflicting commands in the same order and must produce the same replies and the same state. A state machine
+/// therefore uses no clock, no randomness and no iteration in hash order. Time reaches it only as [`ApplyContext::time_ms`] and through
+/// [`elapse`](Self::elapse).
+///
+/// Its *stored state* is a map of byte keys to byte values, and it reports the changes to that map. It does not know where the entries go:
+/// an embedded engine, a snapshot file, or a stream to a new member.
+pub trait StateMachine: 'static {
+    /// The read and write sets of a command. A malformed command conflicts with everything.
+    fn footprint(&self, command: &[u8]) -> Footprint;
+
+    /// Applies a command and returns the reply. A rejection is also a reply; a malformed command must be rejected and change nothing.
+    fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes;
+
+    /// Applies a command whose reply no client waits for. It must change the state exactly as [`apply`](Self::apply) does.
+    fn apply_unanswered(&mut self, command: &Bytes, at: &ApplyContext) {
+        self.apply(command, at);
+    }
+
+    /// Applies a command, or begins to, and builds only the replies in `needs`. This is the method that a replica calls. The default calls
+    /// [`apply`](Self::apply) or [`apply_unanswered`](Self::apply_unanswered).
+    ///
+    /// A machine overrides it to bound large replies, or to split a long command so that heartbeats continue. After
+    /// [`ApplyStep::Pending`] the replica calls [`continue_apply`](Self::continue_apply) until the command is done. Meanwhile it applies,
+    /// reads and stores nothing else.
+    fn begin_apply(&mut self, command: &Bytes, at: &ApplyContext, needs: ReplyNeeds) -> ApplyStep {
+        if !needs.answer && needs.session_bytes_max.is_none() {
+            self.apply_unanswered(command, at);
+            return ApplyStep::done(Bytes::new());
+        }
+        ApplyStep::done(self.apply(command, at))
+    }
+
+    /// Does the next few milliseconds of work on the command that is [pending](ApplyStep::Pending).
+    fn continue_apply(&mut self) -> ApplyStep {
+        ApplyStep::done(Bytes::new())
+    }
+
+    /// Receives the commands that are about to be applied, so that the machine can prefetch their data into the CPU cache.
+    fn preload_commands(&self, _commands: &mut dyn Iterator<Item = &[u8]>) {}
+
+    /// Advances group time by `by_ms` milliseconds. Every replica gets the same call at the same position in the command sequence,
+    /// regardless of its wall clock. Use [`ApplyContext::time_ms`] for dates and this for durations: group time never runs ahead of real
+    /// time, and it stops while the group cannot commit. The first call passes 0; while [`awaits_time`](Self::awaits_time) holds, further
+    /// calls pass at most [`ELAPSED_MS_MAX`].
+    fn elapse(&mut self, _by_ms: u64) {}
+
+    /// Whether the state contains anything that expires, so that the group must advance group time.
+    fn awaits_time(&self) -> bool {
+        false
+    }
+
+    /// The allowance added to new deadlines, if the group may change it; `None` if it is always [`DEADLINE_ALLOWANCE_MS`]. With a fixed
+    /// allowance, group time falls behind if a commit takes more than 250 ms. The value is replicated state, and starts at
+    /// [`DEADLINE_ALLOWANCE_MS`].
+    fn deadline_allowance_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Sets the [allowance](Self::deadline_allowance_ms) of the deadlines that later commands set.
+    fn set_deadline_allowance_ms(&mut self, _allowance_ms: u64) {}
+
+    /// Evaluates a read-only query against the current state.
+    fn query(&self, query: &[u8]) -> Bytes;
+
+    /// The read set of a query.
+    fn query_footprint(&self, _query: &[u8]) -> Footprint {
+        Footprint::Everything
+    }
+
+    /// The changes to the stored state since the last call, including removed keys. The default reports the full state
+    /// ([`Change::full_state`]). That is correct for any state machine, but the cost of each engine write then grows with the state, so a
+    /// machine with a large state should report only its changes.
+    fn changes(&mut self) -> Vec<Change> {
+        Change::full_state(self.image())
+    }
+
+    /// All entries of the stored state, in key order.
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_>;
+
+    /// Replaces the state with the given entries.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if the entries are invalid. The state is then unchanged.
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt>;
+
+    /// Creates a loader that receives a snapshot in chunks while this machine keeps running. The default buffers the chunks and passes them
+    /// to [`load`](Self::load) at the end, which blocks the replica. A machine with a large state should build the new state incrementally.
+    fn loader(&self) -> Box<dyn Loader<Self>>
+    where
+        Self: Sized,
+    {
+        Box::new(BufferingLoader(Vec::new()))
+    }
+
+    /// Restores the machine from its stored state at startup. The stored state is not written meanwhile, and a call of
+    /// [`stored_in`](Self::stored_in) follows. The default feeds the entries to a [`loader`](Self::loader) in chunks; a machine with a
+    /// [stored index](Self::index_changes) can read less.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if the stored state is unreadable or invalid. The machine is then unchanged.
+    fn resume(&mut self, state: Arc<dyn StoredState>) -> Result<(), Corrupt>
+    where
+        Self: Sized,
+    {
+        let mut loader = self.loader();
+        loader.stored_in(state.clone());
+        let mut chunk = read_chunk(state.as_ref(), &[])?;
+        while let Some((last, _)) = chunk.last() {
+            let next = [&last[..], &[0]].concat();
+            loader.add(chunk)?;
+            chunk = read_chunk(state.as_ref(), &next)?;
+        }
+        loader.finish(self)
+    }
+
+    /// Gives the machine read access to its stored state, so that it need not hold all of it in memory. The handle is valid until another
+    /// state is loaded. The default ignores it.
+    fn stored_in(&mut self, _state: Arc<dyn StoredState>) {}
+
+    /// Changes to the machine's *stored index*: a second map, from which the machine can start without reading its full state. The index is
+    /// local to this replica, so snapshots omit it, and it is empty after a snapshot is installed. The engine writes these changes in one
+    /// transaction, after all [`changes`](Self::changes) reported so far. A node calls this at least ten times a second while its engine
+    /// keeps up.
+    fn index_changes(&mut self) -> Vec<Change> {
+        Vec::new()
+    }
+
+    /// A hash of the whole state. Two replicas with equal applied frontiers have equal digests.
+    fn digest(&self) -> u64;
+}
+
+/// The replies that a replica needs from a command. See [`StateMachine::begin_apply`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplyNeeds {
+    /// Whether a client of this replica waits for the reply. It differs between replicas, so it must not affect the state.
+    pub answer: bool,
+    /// If the command belongs to a session: the size above which the session should keep a short reply. Equal on all replicas.
+    pub session_bytes_max: Option<usize>,
+}
+
+impl ReplyNeeds {
+    /// Creates the value from its fields.
+    pub fn new(answer: bool, session_bytes_max: Option<usize>) -> Self {
+        Self { answer, session_bytes_max }
+    }
+}
+
+/// The result of [`StateMachine::begin_apply`] and [`StateMachine::continue_apply`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ApplyStep {
+    /// The command is applied. A reply that is not needed may be empty.
+    Done {
+        /// The reply for the client that waits at this replica.
+        answer: Bytes,
+        /// The reply that the session keeps for a retry. It is replicated state, so all replicas must return the same bytes.
+        session_reply: Bytes,
+    },
+    /// The command needs more calls.
+    Pending,
+}
+
+impl ApplyStep {
+    /// A completed command whose client and session get the same reply.
+    pub fn done(reply: Bytes) -> Self {
+        Self::Done { answer: reply.clone(), session_reply: reply }
+    }
+}
+
+/// Builds a new state for a running state machine of type `M`. See [`StateMachine::loader`].
+pub trait Loader<M> {
+    /// Adds the next entries, in key order.
+    fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt>;
+
+    /// Like [`add`](Self::add), with the entries still encoded. Suits a loader that retains few of them.
+    fn add_encoded(&mut self, entries: EncodedEntries) -> Result<(), Corrupt> {
+        self.add(entries.to_vec())
+    }
+
+    /// Like [`StateMachine::stored_in`], for the state that is being loaded. The machine gets the same call after [`finish`](Self::finish).
+    fn stored_in(&mut self, _state: Arc<dyn StoredState>) {}
+
+    /// Replaces the machine's state with the loaded state. On an error the machine is unchanged.
+    fn finish(self: Box<Self>, machine: &mut M) -> Result<(), Corrupt>;
+}
+
+/// The approximate size of the chunks in which a loader receives the stored state.
+const CHUNK_BYTES: usize = 256 << 10;
+
+fn read_chunk(stored: &dyn StoredState, from: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+    let (mut bytes, mut lengths) = (BytesMut::new(), Vec::new());
+    stored.scan(from, &mut |key, value| {
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        lengths.push((key.len(), value.len()));
+        bytes.len() < CHUNK_BYTES
+    })?;
+    let mut bytes = bytes.freeze();
+    Ok(lengths.into_iter().map(|(key, value)| (bytes.split_to(key), bytes.split_to(value))).collect())
+}
+
+/// The default loader, which buffers all entries until the last has arrived.
+struct BufferingLoader(Vec<(Bytes, Bytes)>);
+
+impl<M: StateMachine> Loader<M> for BufferingLoader {
+    fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.0.extend(entries);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, machine: &mut M) -> Result<(), Corrupt> {
+        machine.load(&mut self.0.into_iter())
+    }
+}
+
+/// The maximum interval that one call of [`StateMachine::elapse`] reports, in milliseconds.
+pub const ELAPSED_MS_MAX: u64 = 400;
+
+/// The allowance added to a deadline counted by [`StateMachine::elapse`], in milliseconds, so that it never expires early: part of the
+/// first reported interval may have passed before the deadline was set.
+pub const DEADLINE_ALLOWANCE_MS: u64 = 500;
+
+/// The context in which a command is applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ApplyContext {
+    /// The proposer's wall clock when it created the batch, in milliseconds since 1970. In a total order it never decreases. In a partial
+    /// order each batch keeps its own time, because non-conflicting commands must not observe each other's timestamps.
+    pub time_ms: u64,
+}
+
+/// One change to the stored state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// The key.
+    pub key: Bytes,
+    /// The new value, or `None` if the key was removed.
+    pub value: Option<Bytes>,
+}
+
+/// The key suffix that marks a full-state report. A reader that treats the marker as an ordinary change removes a key that does not exist.
+const FULL_STATE_MARKER: &[u8] = b"\0everything was reported, and what was not is gone\0";
+
+impl Change {
+    /// Converts a full state into changes, followed by a marker which means that all other keys are deleted. Use it for a state that was
+    /// replaced, or whose changes are not worth tracking.
+    pub fn full_state(state: impl Iterator<Item = (Bytes, Bytes)>) -> Vec<Change> {
+        let last = Change { key: Bytes::from_static(FULL_STATE_MARKER), value: None };
+        state.map(|(key, value)| Change { key, value: Some(value) }).chain([last]).collect()
+    }
+
+    /// Whether this change marks a full-state report. The marker may come from the machine itself, or from a nested machine whose keys were
+    /// prefixed. In the second case, read the full state from the outermost machine, which may have reported only the changes to its own
+    /// keys.
+    pub fn is_full_state_marker(&self) -> bool {
+        self.value.is_none() && self.key.ends_with(FULL_STATE_MARKER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_state_marker_is_detected_under_a_prefix() {
+        let state = [(Bytes::from_static(b"a"), Bytes::from_static(b"1"))];
+        let changes = Change::full_state(state.into_iter());
+        let prefixed = changes.iter().map(|change| Change { key: [b"inner/", &change.key[..]].concat().into(), ..change.clone() });
+        assert_eq!(changes.iter().map(Change::is_full_state_marker).collect::<Vec<_>>(), [false, true]);
+        assert_eq!(prefixed.map(|change| change.is_full_state_marker()).collect::<Vec<_>>(), [false, true]);
+    }
+}

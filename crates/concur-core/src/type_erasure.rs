@@ -1,0 +1,386 @@
+//! Type erasure: one byte-oriented interface for every protocol.
+//!
+//! [`Strategy::of`] turns a [`Protocol`] into a registry entry. Behind it, [`ErasedProtocol`] encodes outgoing messages and records,
+//! decodes incoming ones, and manages the protocol's timers. The replica is therefore written once, against `dyn AnyProtocol`. Each record
+//! starts with the epoch in which it was written, and recovery skips the obsolete records of earlier epochs.
+
+use crate::wire::encode_to_bytes;
+use crate::{
+    BatchId, Boot, BootCount, Config, Context, Corrupt, Effect, Epoch, Footprint, Frontier, Health, Input, Inspection, Instance, Mark,
+    Phase, Protocol, QuorumSystem, ReadId, Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run, Ticket, Time, Traits, Urgent, Value, Wire,
+};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A registry entry: everything needed to run a protocol by name.
+#[derive(Clone, Copy)]
+pub struct Strategy {
+    /// The protocol's description and guarantees.
+    pub traits: &'static Traits,
+    /// Builds the protocol's default quorum system for a set of voters.
+    pub quorums: fn(ReplicaSet) -> QuorumSystem,
+    /// Whether any two prepare quorums must intersect; see [`Protocol::PREPARES_MEET`].
+    pub prepares_meet: bool,
+    /// Starts the protocol at one replica.
+    pub recover: RecoverFn,
+    /// Formats an encoded message for display.
+    pub describe: fn(&Bytes) -> String,
+}
+
+/// A function that starts a protocol at one replica and appends its initial effects.
+pub type RecoverFn = fn(AnyBoot, StartContext, &mut Vec<AnyEffect>) -> Result<Box<dyn AnyProtocol>, Corrupt>;
+
+impl std::fmt::Debug for Strategy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Strategy({})", self.traits.name)
+    }
+}
+
+impl Strategy {
+    /// The registry entry of `P`.
+    pub const fn of<P: Protocol>() -> Self {
+        Self { traits: &P::TRAITS, quorums: P::quorums, prepares_meet: P::PREPARES_MEET, recover: recover::<P>, describe: describe::<P> }
+    }
+}
+
+/// The environment in which a protocol starts: time, randomness and configuration.
+#[derive(Debug)]
+pub struct StartContext {
+    /// The current time.
+    pub now: Time,
+    /// This replica's random number generator.
+    pub rng: Rng,
+    /// The group's configuration.
+    pub config: Arc<Config>,
+}
+
+/// [`Boot`], with encoded records.
+#[derive(Debug, Clone)]
+pub struct AnyBoot {
+    /// The records from the last checkpoint on.
+    pub records: Vec<Bytes>,
+    /// The applied position of this replica's durable state.
+    pub mark: Mark<Bytes>,
+    /// The first leader of the epoch.
+    pub first: Option<ReplicaId>,
+    /// Whether this run of the process entered the epoch.
+    pub fresh: bool,
+    /// The boot count of this process.
+    pub boot: BootCount,
+}
+
+/// [`Input`], encoded. Timers are managed behind this interface: [`AnyInput::Tick`] fires those that are due.
+#[derive(Debug, Clone)]
+pub enum AnyInput {
+    /// Propose this value.
+    Submit(Value),
+    /// A message arrived.
+    Receive {
+        /// The sender.
+        from: ReplicaId,
+        /// The encoded message.
+        message: Bytes,
+    },
+    /// Time has passed.
+    Tick,
+    /// Execution is blocked on the decision of this instance.
+    Wanted(Instance),
+    /// Find a frontier for reads with this footprint.
+    Read {
+        /// The id to use in the response.
+        id: ReadId,
+        /// The keys that the reads touch.
+        footprint: Footprint,
+    },
+    /// A snapshot was installed.
+    Installed(Mark<Bytes>),
+    /// The protocol may truncate the decisions up to this frontier.
+    Floor(Frontier),
+    /// The connection to a peer changed.
+    Peer(ReplicaId, Health),
+    /// The node is about to stop.
+    Leave,
+}
+
+/// [`Effect`], encoded, without timers.
+#[derive(Debug, Clone, PartialEq)]
+pub enum AnyEffect {
+    /// Persist this record.
+    Persist(Bytes),
+    /// Send once `after` is durable.
+    Send {
+        /// The receivers.
+        to: ReplicaSet,
+        /// The encoded message.
+        message: Bytes,
+        /// Whether it travels in the urgent lane.
+        urgent: bool,
+        /// The last record that must be durable first.
+        after: Ticket,
+    },
+    /// Send to a quorum once `after` is durable. The group's `Volume` setting selects the receivers.
+    Solicit {
+        /// The phase that the quorum is for.
+        phase: Phase,
+        /// The number of earlier attempts.
+        attempt: u32,
+        /// The encoded message.
+        message: Bytes,
+        /// Whether it travels in the urgent lane.
+        urgent: bool,
+        /// The last record that must be durable first.
+        after: Ticket,
+    },
+    /// These instances are decided.
+    Decide {
+        /// The instances.
+        run: Run,
+        /// The decided value.
+        value: Value,
+        /// The order, encoded.
+        order: Bytes,
+        /// For a graph, its dependencies: one number per lane.
+        dependencies: Option<Vec<u64>>,
+    },
+    /// The reads under `id` may be served once `frontier` is applied.
+    ReadAt {
+        /// The id of the [`AnyInput::Read`].
+        id: ReadId,
+        /// The frontier to apply first.
+        frontier: Frontier,
+    },
+    /// The protocol rejects a proposal.
+    Refuse {
+        /// The batch or reconfiguration entry.
+        id: BatchId,
+        /// The reason.
+        reason: Refusal,
+    },
+    /// The protocol rejects a round of reads.
+    RefuseRead {
+        /// The id of the [`AnyInput::Read`].
+        id: ReadId,
+        /// The reason.
+        reason: Refusal,
+    },
+    /// Install a snapshot from a peer.
+    Fetch {
+        /// The peer to fetch from.
+        from: ReplicaId,
+        /// The frontier that the snapshot must cover.
+        frontier: Frontier,
+    },
+    /// The protocol made one of its named transitions.
+    Note {
+        /// The transition.
+        name: &'static str,
+        /// The instance at which it happened, if there is one.
+        instance: Option<Instance>,
+    },
+    /// The protocol dropped a message or record that it could not decode.
+    Dropped {
+        /// The reason.
+        why: &'static str,
+    },
+}
+
+/// An iterator that encodes records lazily.
+pub type Records = Box<dyn Iterator<Item = Bytes>>;
+
+/// A type-erased protocol.
+pub trait AnyProtocol {
+    /// Handles one input and appends the effects.
+    fn step(&mut self, now: Time, input: AnyInput, out: &mut Vec<AnyEffect>);
+    /// The deadline for the next [`AnyInput::Tick`].
+    fn wake_at(&self) -> Option<Time>;
+    /// The records that recovery still needs.
+    fn checkpoint(&self) -> Vec<Bytes>;
+    /// Like [`checkpoint`](Self::checkpoint), but encodes the records lazily.
+    fn checkpoint_lazily(&self) -> Records {
+        Box::new(self.checkpoint().into_iter())
+    }
+    /// See [`Urgent::is_notice`].
+    fn is_notice(&self, _message: &Bytes) -> bool {
+        false
+    }
+    /// See [`Protocol::up_to_date`].
+    fn up_to_date(&self) -> ReplicaSet {
+        ReplicaSet::EMPTY
+    }
+    /// The protocol's state, for status output and tests.
+    fn inspect(&self) -> Inspection;
+    /// The ticket of the last persisted record.
+    fn persisted(&self) -> Ticket;
+}
+
+struct ErasedProtocol<P: Protocol> {
+    protocol: P,
+    context: Context<P>,
+    timers: Timers<P::Timer>,
+    effects: Vec<Effect<P>>,
+}
+
+/// Armed timers, indexed by deadline and by name.
+struct Timers<T> {
+    by_deadline: BTreeSet<(Time, T)>,
+    deadlines: BTreeMap<T, Time>,
+}
+
+fn recover<P: Protocol>(boot: AnyBoot, start: StartContext, out: &mut Vec<AnyEffect>) -> Result<Box<dyn AnyProtocol>, Corrupt> {
+    let mut records = Vec::with_capacity(boot.records.len());
+    for record in boot.records {
+        let mut reader = Reader::new(record);
+        match Epoch::get(&mut reader)?.cmp(&start.config.epoch) {
+            std::cmp::Ordering::Less => continue,
+            std::cmp::Ordering::Equal => records.push(P::Record::get(&mut reader)?),
+            std::cmp::Ordering::Greater => return Err(Corrupt::new("the log contains a record of a later epoch than the applied state")),
+        }
+        reader.finish()?;
+    }
+    let boot = Boot { records, mark: decode_mark::<P>(&boot.mark)?, first: boot.first, fresh: boot.fresh, boot: boot.boot };
+    let mut context = Context::new(start.now, start.rng, start.config);
+    let protocol = P::recover(boot, &mut context)?;
+    let timers = Timers { by_deadline: BTreeSet::new(), deadlines: BTreeMap::new() };
+    let mut erased = ErasedProtocol { protocol, context, timers, effects: Vec::new() };
+    erased.drain_effects(out);
+    Ok(Box::new(erased))
+}
+
+fn describe<P: Protocol>(message: &Bytes) -> String {
+    match P::Message::from_bytes(message) {
+        Ok(message) => format!("{message:?}"),
+        Err(error) => error.to_string(),
+    }
+}
+
+/// Encodes a record, prefixed with its epoch.
+fn encode_record(epoch: Epoch, record: &impl Wire) -> Bytes {
+    encode_to_bytes(|out| {
+        epoch.put(out);
+        record.put(out);
+    })
+}
+
+fn decode_mark<P: Protocol>(mark: &Mark<Bytes>) -> Result<Mark<P::Order>, Corrupt> {
+    let order = |o: &Option<Bytes>| o.as_ref().map(P::Order::from_bytes).transpose();
+    Ok(Mark { frontier: mark.frontier.clone(), orders: mark.orders.iter().map(order).collect::<Result<_, _>>()? })
+}
+
+impl<P: Protocol> ErasedProtocol<P> {
+    fn handle_input(&mut self, input: Input<P>, out: &mut Vec<AnyEffect>) {
+        self.protocol.step(input, &mut self.context);
+        self.drain_effects(out);
+    }
+
+    fn fire_timers(&mut self, out: &mut Vec<AnyEffect>) {
+        while let Some(&(due, timer)) = self.timers.by_deadline.first() {
+            if due > self.context.now {
+                return;
+            }
+            self.timers.disarm(timer);
+            self.handle_input(Input::Expired(timer), out);
+        }
+    }
+
+    fn drain_effects(&mut self, out: &mut Vec<AnyEffect>) {
+        let mut effects = std::mem::take(&mut self.effects);
+        self.context.swap_effects(&mut effects);
+        for effect in effects.drain(..) {
+            out.push(match effect {
+                Effect::Arm { timer, due } => {
+                    self.timers.arm(timer, due);
+                    continue;
+                }
+                Effect::Disarm { timer } => {
+                    self.timers.disarm(timer);
+                    continue;
+                }
+                Effect::Persist(record) => AnyEffect::Persist(encode_record(self.context.config.epoch, &record)),
+                Effect::Send { to, message, after } => AnyEffect::Send { to, urgent: message.urgent(), message: message.to_bytes(), after },
+                Effect::Solicit { phase, attempt, message, after } => {
+                    AnyEffect::Solicit { phase, attempt, urgent: message.urgent(), message: message.to_bytes(), after }
+                }
+                Effect::Decide { run, value, order } => {
+                    use crate::Order;
+                    let dependencies = order.dependencies().map(<[u64]>::to_vec);
+                    AnyEffect::Decide { run, value, order: order.to_bytes(), dependencies }
+                }
+                Effect::ReadAt { id, frontier } => AnyEffect::ReadAt { id, frontier },
+                Effect::Refuse { id, reason } => AnyEffect::Refuse { id, reason },
+                Effect::RefuseRead { id, reason } => AnyEffect::RefuseRead { id, reason },
+                Effect::Fetch { from, frontier } => AnyEffect::Fetch { from, frontier },
+                Effect::Note { name, instance } => AnyEffect::Note { name, instance },
+            });
+        }
+        self.effects = effects;
+    }
+}
+
+impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
+    fn is_notice(&self, message: &Bytes) -> bool {
+        const NOTICE_BYTES_MAX: usize = 64;
+        message.len() <= NOTICE_BYTES_MAX && P::Message::from_bytes(message).is_ok_and(|message| message.is_notice())
+    }
+
+    fn step(&mut self, now: Time, input: AnyInput, out: &mut Vec<AnyEffect>) {
+        self.context.now = now;
+        let input = match input {
+            AnyInput::Tick => return self.fire_timers(out),
+            AnyInput::Submit(value) => Input::Submit(value),
+            AnyInput::Receive { from, message } => match P::Message::from_bytes(&message) {
+                Ok(message) => Input::Receive { from, message },
+                Err(error) => return out.push(AnyEffect::Dropped { why: error.what }),
+            },
+            AnyInput::Wanted(instance) => Input::Wanted(instance),
+            AnyInput::Read { id, footprint } => Input::Read { id, footprint },
+            AnyInput::Installed(mark) => match decode_mark::<P>(&mark) {
+                Ok(mark) => Input::Installed(mark),
+                Err(_) => return out.push(AnyEffect::Dropped { why: "mark" }),
+            },
+            AnyInput::Floor(frontier) => Input::Floor(frontier),
+            AnyInput::Peer(id, health) => Input::Peer(id, health),
+            AnyInput::Leave => Input::Leave,
+        };
+        self.handle_input(input, out);
+    }
+
+    fn wake_at(&self) -> Option<Time> {
+        self.timers.by_deadline.first().map(|&(due, _)| due)
+    }
+
+    fn checkpoint(&self) -> Vec<Bytes> {
+        self.checkpoint_lazily().collect()
+    }
+
+    fn checkpoint_lazily(&self) -> Records {
+        let epoch = self.context.config.epoch;
+        Box::new(self.protocol.checkpoint().into_iter().map(move |record| encode_record(epoch, &record)))
+    }
+
+    fn up_to_date(&self) -> ReplicaSet {
+        self.protocol.up_to_date()
+    }
+
+    fn inspect(&self) -> Inspection {
+        self.protocol.inspect()
+    }
+
+    fn persisted(&self) -> Ticket {
+        self.context.persisted()
+    }
+}
+
+impl<T: Copy + Ord> Timers<T> {
+    fn arm(&mut self, timer: T, due: Time) {
+        self.disarm(timer);
+        self.by_deadline.insert((due, timer));
+        self.deadlines.insert(timer, due);
+    }
+
+    fn disarm(&mut self, timer: T) {
+        if let Some(due) = self.deadlines.remove(&timer) {
+            self.by_deadline.remove(&(due, timer));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The heartbeat tick: retransmission, catch-up, recovery of abandoned instances, and timeouts. The timer runs only while an instance is
+//! undecided, a read is pending or a peer lags.
+
+use super::ZERO;
+use super::messages::{Message, Payload};
+use super::state::{EPaxos, Peer, Stage, voted_value};
+use concur_core::{Context, Instance, ReplicaId, ReplicaSet, Ticket};
+
+/// The maximum number of concurrent recoveries at one replica.
+const RECOVERIES_MAX: usize = 128;
+
+impl EPaxos {
+    /// Starts the heartbeat timer if it is stopped.
+    pub(super) fn start_ticking(&mut self, cx: &mut Context<Self>) {
+        if !self.ticking {
+            self.ticking = true;
+            cx.arm(super::Timer::Tick, cx.config.heartbeat);
+        }
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Context<Self>) {
+        self.ticking = false;
+        if self.lane.is_none() {
+            return;
+        }
+        self.peers.values_mut().for_each(|peer| peer.silent_ticks = peer.silent_ticks.saturating_add(1));
+        self.retransmit(cx);
+        self.reevaluate_blocked_recoveries(cx);
+        self.watch_holes(cx);
+        self.recover_stalled(cx);
+        self.retry_reads(cx);
+        self.catch_up(cx);
+        self.fetch_snapshot(cx);
+        self.update_pledge(cx);
+        self.confirm_pledges();
+        self.compact(cx);
+        // The heartbeat is only a hint that prompts a lagging peer to request decisions, so it waits for no record.
+        let summary =
+            Message::Heartbeat { committed: self.committed_below(), discarded: self.discarded_below(), floor: self.floor.clone() };
+        cx.send_after(Ticket(0), cx.config.others(), summary);
+        if self.is_busy() {
+            self.start_ticking(cx);
+        }
+    }
+
+    /// Whether a peer seems to be alive.
+    pub(super) fn is_alive(&self, peer: &Peer, cx: &Context<Self>) -> bool {
+        !peer.down && peer.silent_ticks <= self.election_ticks(cx)
+    }
+
+    fn is_busy(&self) -> bool {
+        let committed = self.committed_below();
+        let all_equal = self.peers.values().all(|peer| peer.committed == committed);
+        !(all_equal && self.driven.is_empty() && self.watches.is_empty() && self.reads.is_empty() && self.pending_fetch.is_none())
+    }
+
+    /// An election timeout, in ticks.
+    pub(super) fn election_ticks(&self, cx: &Context<Self>) -> u32 {
+        let ticks = cx.config.election.as_nanos() / cx.config.heartbeat.as_nanos().max(1);
+        u32::try_from(ticks).unwrap_or(u32::MAX / 8).min(u32::MAX / 8)
+    }
+
+    /// Retransmits unanswered requests with backoff, and at most one message's worth of values per tick.
+    fn retransmit(&mut self, cx: &mut Context<Self>) {
+        let election_ticks = self.election_ticks(cx);
+        let mut due = Vec::new();
+        let mut abandoned = Vec::new();
+        for (&instance, driver) in &mut self.driven {
+            driver.ticks = driver.ticks.saturating_add(1);
+            // An instance that is decided locally and waits only for the disk is never abandoned, however slow the disk is.
+            if driver.preempted && driver.ticks > election_ticks && driver.stage != Stage::AwaitingDurability {
+                abandoned.push(instance);
+            } else if driver.ticks >= 2 && (driver.ticks.is_power_of_two() || driver.ticks.is_multiple_of(16)) {
+                due.push(instance);
+            }
+        }
+        for instance in abandoned {
+            self.stop_driving(instance, cx);
+        }
+        let mut bytes = 0;
+        for instance in due {
+            if bytes <= cx.config.message_bytes_max {
+                bytes += self.retransmit_instance(instance, cx);
+            }
+        }
+    }
+
+    /// Resends a request to the voters that have not responded. Returns the size of the values sent, in bytes.
+    fn retransmit_instance(&mut self, instance: Instance, cx: &mut Context<Self>) -> usize {
+        let (driver, vote) = (&self.driven[&instance], self.vote(instance).expect("a driven instance has a vote"));
+        let (voters, me, ballot) = (cx.config.voters(), self.me, driver.ballot);
+        let bytes = vote.command.as_ref().map_or(1, |command| command.size_bytes());
+        let missing = match &driver.stage {
+            Stage::PreAccept { responders, .. } => {
+                let missing = voters.minus(*responders);
+                let value = vote.command.clone().expect("a pre-accepted instance holds its command");
+                cx.send(missing, Message::PreAccept { instance, value, deps: vote.initial_deps.clone() });
+                missing
+            }
+            Stage::AwaitingDurability => {
+                cx.send(ReplicaSet::one(me), Message::FastCommitDurable { instance });
+                ReplicaSet::EMPTY
+            }
+            Stage::Recover(recovery) => {
+                let missing = voters.minus(recovery.reports.keys().copied().collect());
+                cx.send(missing.without(me), Message::Recover { instance, ballot });
+                if let Some((value, initial_deps)) = recovery.unchanged_pre_accept() {
+                    cx.send(
+                        recovery.validation_sent.minus(recovery.validated),
+                        Message::Validate { instance, ballot, value, initial_deps },
+                    );
+                }
+                if missing.contains(me) {
+                    let report = super::recovery::recovery_report(vote);
+                    cx.send(ReplicaSet::one(me), Message::RecoverOk { instance, ballot, report });
+                }
+                ReplicaSet::EMPTY
+            }
+            Stage::Accept { oks } => {
+                let missing = voters.minus(*oks);
+                let payload = if vote.noop { Payload::Noop } else { Payload::Command(voted_value(vote)) };
+                cx.send(missing.without(me), Message::Accept { instance, ballot, payload, deps: vote.deps.clone() });
+                if missing.contains(me) {
+                    cx.send(ReplicaSet::one(me), Message::AcceptOk { instance, ballot });
+                }
+                missing
+            }
+        };
+        bytes * missing.without(me).len()
+    }
+
+    /// Ages the watched instances, requests their decisions, and recovers those that have timed out.
+    fn recover_stalled(&mut self, cx: &mut Context<Self>) {
+        let election_ticks = self.election_ticks(cx);
+        // Recoveries that are blocked on other instances do not count, because those instances must be recovered concurrently.
+        let driven = self.driven.values().filter(|driver| driver.ballot > ZERO && !driver.is_blocked()).count();
+        let mut overdue = Vec::new();
+        let (me, voters, peers) = (self.me, &self.voters, &self.peers);
+        for (&instance, watch) in &mut self.watches {
+            watch.ticks = watch.ticks.saturating_add(1);
+            let coordinator = usize::from(instance.lane.0);
+            let delay = *watch.delay.get_or_insert_with(|| {
+                let stagger = u64::from(election_ticks) * recovery_rank(voters, coordinator, me) / (2 * voters.len() as u64);
+                let backoff = u64::from(election_ticks.max(1)) << watch.attempts.min(5);
+                (stagger + cx.rng.below(u64::from(election_ticks / 2) + 1) + cx.rng.below(backoff)) as u32
+            });
+            // Waits while the coordinator is alive, because a recovery would turn its command into a no-op.
+            let is_alive = peers.get(&voters[coordinator]).is_some_and(|peer| !peer.down && peer.silent_ticks <= election_ticks);
+            let wait = if is_alive { election_ticks } else { 0 };
+            if watch.ticks > wait.saturating_add(delay) && driven + overdue.len() < RECOVERIES_MAX {
+                overdue.push(instance);
+            }
+        }
+        self.request_watched(cx);
+        for instance in overdue {
+            self.start_recovery(instance, cx);
+        }
+    }
+}
+
+/// This replica's position in the recovery order for a coordinator's instances. The order staggers recoveries so that no two start at once.
+fn recovery_rank(voters: &[ReplicaId], coordinator: usize, me: ReplicaId) -> u64 {
+    let position = voters.iter().position(|&id| id == me).expect("only voters recover instances");
+    ((position + voters.len() - coordinator) % voters.len()) as u64
+}

@@ -1,0 +1,52 @@
+//! Quorum reads; [`QuorumReads`] explains why they are linearizable. A phase 1 quorum intersects every fast and every classic quorum.
+//! Abandoned slots are decided by the coordinator, which learns of them at the next tick.
+
+use super::election::election_ticks;
+use super::messages::Message;
+use super::state::FastPaxos;
+use super::{BARRIER_READ, one};
+use concur_core::{Context, Frontier, ReadId, Refusal, ReplicaId, Ticket};
+
+impl FastPaxos {
+    /// Starts a read round. Neither the request nor the response waits for a record, because a restart can lose only votes that were not
+    /// durable.
+    pub(super) fn read(&mut self, id: ReadId, cx: &mut Context<Self>) {
+        if self.voter_index.is_none() {
+            return cx.refuse_read(id, Refusal::Redirect(None));
+        }
+        if self.leaving || !self.reads.begin(id, self.me, self.slots.known()) {
+            return cx.refuse_read(id, Refusal::Busy);
+        }
+        cx.send_after(Ticket(0), cx.config.others(), Message::ReadRequest { id });
+        self.grant_reads(cx);
+    }
+
+    pub(super) fn handle_read_request(&mut self, from: ReplicaId, id: ReadId, cx: &mut Context<Self>) {
+        // The bound covers at least all durable votes.
+        cx.send_after(Ticket(0), one(from), Message::ReadResponse { id, known: self.slots.known() });
+    }
+
+    pub(super) fn handle_read_response(&mut self, from: ReplicaId, id: ReadId, known: u64, cx: &mut Context<Self>) {
+        self.reads.record_response(from, id, known);
+        self.grant_reads(cx);
+    }
+
+    fn grant_reads(&mut self, cx: &mut Context<Self>) {
+        while let Some((id, known)) = self.reads.pop_granted(&cx.config.clone()) {
+            self.slots.observe_slots_below(known);
+            cx.note(BARRIER_READ, None);
+            cx.read_at(id, Frontier::slots(cx.config.epoch, known));
+        }
+    }
+
+    /// Resends read requests to the voters that have not responded, and fails the reads that have timed out.
+    pub(super) fn retry_reads(&mut self, cx: &mut Context<Self>) {
+        let (lost, due) = self.reads.tick(4 * election_ticks(cx) + 8, cx.config.voters());
+        for id in lost {
+            cx.refuse_read(id, Refusal::Lost);
+        }
+        for (id, missing) in due {
+            cx.send_after(Ticket(0), missing, Message::ReadRequest { id }); // A request makes no promise.
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Proposals: assigning a slot to a value, and filling the unused slots below it with no-ops.
+//!
+//! **Slot choice.** A replica may use any slot at any of its own ballots, so the choice affects only performance. If all replicas took the
+//! next free slot, one of several concurrent proposers would win and the others would lose a round trip or two. So slots are assigned to
+//! the voters round-robin, in *turns*. A replica uses round 2 in its first *untouched* slot, meaning one in which it knows of no promise.
+//!
+//! The untouched slots below belong to voters that may have nothing to propose, and would block execution. So the same message also
+//! prepares them, in round 1, to fill them with no-ops. If the owner of such a slot proposes concurrently, its round 2 wins whichever
+//! message arrives first, and neither replica loses time. If the slot is already filled, the owner takes its next turn.
+//!
+//! For example, with voters r0, r1 and r2 in an idle group, r2 proposes `v`: it prepares slot 2 in round 2, and slots 0 and 1 in round 1.
+//! After two round trips slots 0 and 1 hold no-ops and slot 2 holds `v`. So idle or failed replicas never delay a busy one.
+//!
+//! A replica that has seen no competing proposer during its last few proposals takes every slot in order, so that none is wasted.
+//!
+//! **Distant replicas.** A distant replica's requests would always arrive after its turn was filled. So a replica that finds its slot
+//! filled doubles its *lookahead* each time until it finds an untouched slot, and then reduces it gradually. The slots in between are left
+//! to the other replicas for a round trip, and then filled with no-ops.
+//!
+//! The costs are a no-op in the log for every skipped turn (a few bytes, at most N−1 per value), and an extra round trip for a replica that
+//! looks ahead while the others become idle.
+
+use super::messages::{BallotRange, Message, NUMBER_MAX, Record, push_slot};
+use super::{DrivenSlot, LocalValue, MOVED, Paxos, TURN_SKIPPED};
+use crate::slots::Slot;
+use concur_core::{Ballot, Context, Instance, Phase, Refusal, Value};
+use std::sync::Arc;
+
+/// After this many proposals without a competing proposer, a replica takes every slot.
+const UNCONTENDED_PROPOSALS_MIN: u32 = 4;
+/// The maximum lookahead, in turns.
+const LOOKAHEAD_MAX: u64 = 64;
+/// The maximum number of lower slots that one proposal fills. The rest are recovered as holes.
+const SKIPPED_SLOTS_MAX: u64 = 512;
+/// The number of known undecided slots at which the replica rejects new proposals.
+const BACKLOG_MAX: u64 = 1 << 14;
+
+/// The round in which a replica takes a slot out of turn, or fills it with a no-op.
+pub(super) const OUT_OF_TURN_ROUND: u64 = 1;
+/// The round in which a replica takes a slot of its own turn.
+pub(super) const IN_TURN_ROUND: u64 = 2;
+
+/// The state for choosing slots.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub(super) struct SlotPicker {
+    /// Every slot below this one was touched, or will be recovered as a hole.
+    touched_below: u64,
+    /// How many turns ahead the next proposal is placed.
+    pub(super) lookahead: u64,
+    /// The number of proposals since this replica last saw a competing proposer.
+    uncontended_proposals: u32,
+    /// Some replica knows the decisions of all slots below this one.
+    peer_decided: u64,
+}
+
+impl SlotPicker {
+    /// Records that another replica is proposing.
+    pub(super) fn record_contention(&mut self) {
+        self.uncontended_proposals = 0;
+    }
+
+    /// Records that some replica knows every decision below this slot.
+    pub(super) fn record_peer_decided(&mut self, below: u64) {
+        self.peer_decided = self.peer_decided.max(below);
+    }
+
+    /// Doubles the lookahead, because this turn's slot was already filled.
+    pub(super) fn record_lost_turn(&mut self) {
+        self.lookahead = (2 * self.lookahead).clamp(1, LOOKAHEAD_MAX);
+    }
+
+    /// Reduces the lookahead, because this turn's slot was free.
+    pub(super) fn record_won_turn(&mut self) {
+        self.lookahead = self.lookahead.saturating_sub(1);
+    }
+}
+
+impl Paxos {
+    /// Proposes a batch or reconfiguration entry, unless it is already proposed, or decided and not yet applied.
+    pub(super) fn submit(&mut self, value: Value, cx: &mut Context<Self>) {
+        let Some(id) = value.id() else { return };
+        let is_same_value = |(_, kept): (u64, &Slot)| matches!(kept, Slot::Decided(value) if value.id() == Some(id));
+        if self.proposed.contains_key(&id) || self.slots.iter_from(self.slots.decided()).any(is_same_value) {
+            return;
+        }
+        match self.refusal_reason(cx) {
+            Some(reason) => cx.refuse(id, reason),
+            None => {
+                self.unassigned.push_back(Arc::new(value));
+                self.assign_slots(cx);
+            }
+        }
+    }
+
+    /// The reason why this replica cannot propose, if any.
+    fn refusal_reason(&self, cx: &Context<Self>) -> Option<Refusal> {
+        if cx.config.index().is_none() {
+            return Some(Refusal::Redirect(None));
+        }
+        let backlog = self.slots.known() - self.slots.decided();
+        let full = self.proposed.len() >= cx.config.window_max.max(1) || backlog >= BACKLOG_MAX || self.slots.known() >= NUMBER_MAX / 2;
+        (full || self.leaving).then_some(Refusal::Busy)
+    }
+
+    /// Assigns a slot to each unassigned local value, and starts phase 1 there.
+    pub(super) fn assign_slots(&mut self, cx: &mut Context<Self>) {
+        let mut to_prepare = Vec::new();
+        while let Some(value) = self.unassigned.pop_front() {
+            let id = value.id().expect("a no-op is never submitted, so the value has an id");
+            let slot = self.choose_slot(cx);
+            if self.slot_picker.lookahead == 0 {
+                self.skip_unused_below(slot, &mut to_prepare, cx);
+            }
+            let round = if is_own_turn(slot, cx) { IN_TURN_ROUND } else { OUT_OF_TURN_ROUND };
+            self.start_driving(slot, round, &mut to_prepare, cx);
+            self.local_values.insert(slot, LocalValue { value, offered: false });
+            self.proposed.insert(id, slot);
+            self.slot_picker.uncontended_proposals = self.slot_picker.uncontended_proposals.saturating_add(1);
+        }
+        self.send_prepare(to_prepare, 0, cx);
+    }
+
+    /// The slot for the next value of this replica.
+    fn choose_slot(&self, cx: &Context<Self>) -> u64 {
+        let from = self.lowest_candidate_slot();
+        if self.slot_picker.uncontended_proposals >= UNCONTENDED_PROPOSALS_MIN {
+            return from.max(self.slots.known());
+        }
+        let from = from + self.slot_picker.lookahead * cx.config.voters().len() as u64;
+        (from..).find(|&slot| is_own_turn(slot, cx) && self.is_untouched(slot)).expect("there is always a free slot above the used ones")
+    }
+
+    /// The lowest slot that this replica may choose.
+    fn lowest_candidate_slot(&self) -> u64 {
+        self.slot_picker.touched_below.max(self.slots.decided()).max(self.slot_picker.peer_decided)
+    }
+
+    /// Whether this replica knows of no promise in the slot.
+    fn is_untouched(&self, slot: u64) -> bool {
+        slot >= self.slots.decided() && self.slots.get(slot).is_none()
+    }
+
+    /// Also prepares the untouched slots below one of this replica's own, to fill them with no-ops.
+    pub(super) fn skip_unused_below(&mut self, slot: u64, to_prepare: &mut Vec<BallotRange>, cx: &mut Context<Self>) {
+        let from = self.lowest_candidate_slot().max(slot.saturating_sub(SKIPPED_SLOTS_MAX));
+        for below in from..slot {
+            if self.is_untouched(below) {
+                cx.note(TURN_SKIPPED, Some(Instance::slot(below)));
+                self.start_driving(below, OUT_OF_TURN_ROUND, to_prepare, cx);
+            }
+        }
+        self.slot_picker.touched_below = self.slot_picker.touched_below.max(slot);
+    }
+
+    /// Moves a value to another slot if it was not proposed in phase 2 of this one, and will not be. (Once it has been proposed, any
+    /// replica that recovers the slot may decide it there, so the value waits for that decision.)
+    pub(super) fn reassign_value(&mut self, slot: u64, cx: &mut Context<Self>) {
+        let Some(own) = self.local_values.remove(&slot) else { return };
+        if is_own_turn(slot, cx) {
+            self.slot_picker.record_lost_turn();
+        }
+        cx.note(MOVED, Some(Instance::slot(slot)));
+        self.unassigned.push_back(own.value);
+    }
+
+    /// Starts driving a slot by promising an own ballot in it. [`Paxos::send_prepare`] persists the promise and sends the request.
+    pub(super) fn start_driving(&mut self, slot: u64, round: u64, to_prepare: &mut Vec<BallotRange>, cx: &Context<Self>) {
+        let ballot = Ballot { round, owner: cx.config.me };
+        assert!(ballot > self.slots.promised(slot), "a replica must use each ballot once");
+        self.slots.promise(slot, ballot);
+        let watch = self.watches.remove(&slot).unwrap_or_default();
+        self.driven.insert(slot, DrivenSlot::new(ballot, watch.attempts));
+        push_slot(to_prepare, slot, ballot);
+    }
+
+    /// Persists this replica's promises and sends `Prepare` to the voters, including itself. The messages wait for the record: a ballot is
+    /// in the ledger before it is used, so it is never reused after a restart (The Part-Time Parliament §2.3; Paxos Made Simple §2.5).
+    pub(super) fn send_prepare(&mut self, to_prepare: Vec<BallotRange>, attempt: u32, cx: &mut Context<Self>) {
+        if to_prepare.is_empty() {
+            return;
+        }
+        cx.persist(Record::Promised { ranges: to_prepare.clone() });
+        cx.solicit(Phase::Prepare, attempt, Message::Prepare { ranges: to_prepare });
+        self.start_ticking(cx);
+    }
+}
+
+/// Whether the slot belongs to this replica's turn.
+pub(super) fn is_own_turn(slot: u64, cx: &Context<Paxos>) -> bool {
+    let voters = cx.config.voters().len() as u64;
+    cx.config.index().is_some_and(|index| slot % voters.max(1) == index as u64)
+}

@@ -1,0 +1,293 @@
+//! Leader election: timeouts, pre-votes, votes, check-quorum and leadership transfer.
+
+use super::messages::{LogPosition, Message, TERM_MAX, Term, Timer};
+use super::progress::Progress;
+use super::state::{Candidate, Follower, Leader, Raft, Role, Transfer};
+use super::{ELECTED, PRE_VOTE_REJECTED, STEPPED_DOWN, TRANSFERRED, VOTE_REJECTED};
+use crate::slots::{LeaderReads, ReadIndex};
+use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
+use std::time::Duration;
+
+impl Raft {
+    /// Handles the election timer. Messages from the leader do not rearm it, so this first checks the time of the last contact.
+    pub(super) fn handle_election_timeout(&mut self, cx: &mut Context<Self>) {
+        match &self.role {
+            Role::Leader(_) => {}
+            Role::Follower(follower) if !follower.down && cx.now < follower.last_contact + follower.timeout => {
+                let remaining = (follower.last_contact + follower.timeout).since(cx.now);
+                cx.arm(Timer::Election, remaining);
+            }
+            Role::Follower(_) | Role::Candidate(_) => self.start_pre_vote(cx),
+        }
+    }
+
+    /// Checks whether a quorum would vote for this replica in the next term (dissertation §9.6). An isolated replica repeats this
+    /// indefinitely without raising its term.
+    fn start_pre_vote(&mut self, cx: &mut Context<Self>) {
+        if self.term >= TERM_MAX {
+            return;
+        }
+        self.fail_forwarded_reads(cx);
+        self.role = Role::Candidate(Candidate { pre_vote: true, votes: ReplicaSet::one(cx.config.me), transfer: false });
+        let timeout = random_election_timeout(cx);
+        cx.arm(Timer::Election, timeout);
+        cx.arm(Timer::Heartbeat, cx.config.heartbeat);
+        self.request_votes(cx);
+        self.count_votes(cx);
+    }
+
+    /// Starts a new term and votes for itself. Like every vote, its own counts only once it is durable.
+    fn campaign(&mut self, transfer: bool, cx: &mut Context<Self>) {
+        if self.term >= TERM_MAX {
+            return;
+        }
+        let me = cx.config.me;
+        self.fail_forwarded_reads(cx);
+        self.persist_hard_state(self.term.next(), Some(me), cx);
+        self.role = Role::Candidate(Candidate { pre_vote: false, votes: ReplicaSet::EMPTY, transfer });
+        let timeout = random_election_timeout(cx);
+        cx.arm(Timer::Election, timeout);
+        cx.arm(Timer::Heartbeat, cx.config.heartbeat);
+        self.request_votes(cx);
+        cx.send(ReplicaSet::one(me), Message::VoteResponse { term: self.term, granted: true });
+    }
+
+    /// Sends or resends the request to every voter that has not granted its vote.
+    pub(super) fn request_votes(&mut self, cx: &mut Context<Self>) {
+        let Role::Candidate(candidate) = &self.role else { return };
+        let (to, last_log) = (cx.config.others().minus(candidate.votes), self.log.end());
+        if candidate.pre_vote {
+            // A pre-vote makes no promise, so it waits for no record.
+            cx.send_after(Ticket(0), to, Message::PreVote { term: self.term.next(), last_log });
+        } else {
+            cx.send(to, Message::RequestVote { term: self.term, last_log, transfer: candidate.transfer });
+        }
+    }
+
+    pub(super) fn handle_pre_vote(&mut self, from: ReplicaId, term: Term, log: LogPosition, cx: &mut Context<Self>) {
+        let granted = term > self.term && !self.has_live_leader(cx) && log >= self.log.end();
+        if !granted {
+            cx.note(PRE_VOTE_REJECTED, None);
+        }
+        // A pre-vote makes no promise, so it waits for no record.
+        cx.send_after(Ticket(0), ReplicaSet::one(from), Message::PreVoteResponse { requested_term: term, granted, term: self.term });
+    }
+
+    pub(super) fn handle_pre_vote_response(&mut self, from: ReplicaId, asked: Term, granted: bool, term: Term, cx: &mut Context<Self>) {
+        match &mut self.role {
+            Role::Candidate(candidate) if granted && candidate.pre_vote && asked == self.term.next() => {
+                candidate.votes.insert(from);
+                self.count_votes(cx);
+            }
+            // With a stale term this replica would never get a vote.
+            Role::Candidate(_) if !granted => self.observe_term(term, cx),
+            _ => {}
+        }
+    }
+
+    pub(super) fn handle_request_vote(&mut self, from: ReplicaId, term: Term, log: LogPosition, transfer: bool, cx: &mut Context<Self>) {
+        if term < self.term {
+            return cx.send(ReplicaSet::one(from), Message::StaleTerm { term: self.term });
+        }
+        // Dissertation §4.2.3: a replica with a live leader ignores other candidates.
+        if self.has_live_leader(cx) && !transfer {
+            return;
+        }
+        let can_vote = term > self.term || self.vote.is_none() || self.vote == Some(from);
+        let granted = can_vote && log >= self.log.end();
+        if can_vote && !granted {
+            cx.note(VOTE_REJECTED, None);
+        }
+        let vote = if granted { Some(from) } else { self.vote.filter(|_| term == self.term) };
+        if (term, vote) != (self.term, self.vote) {
+            self.persist_hard_state(term, vote, cx);
+            self.become_follower(cx);
+        }
+        cx.send(ReplicaSet::one(from), Message::VoteResponse { term, granted });
+    }
+
+    pub(super) fn handle_vote_response(&mut self, from: ReplicaId, term: Term, granted: bool, cx: &mut Context<Self>) {
+        if let Role::Candidate(candidate) = &mut self.role
+            && !candidate.pre_vote
+            && granted
+            && term == self.term
+        {
+            candidate.votes.insert(from);
+            self.count_votes(cx);
+        }
+    }
+
+    fn count_votes(&mut self, cx: &mut Context<Self>) {
+        let Role::Candidate(candidate) = &self.role else { return };
+        if !cx.config.quorums.is_quorum(Phase::Prepare, candidate.votes) {
+            return;
+        }
+        if candidate.pre_vote {
+            return self.campaign(false, cx);
+        }
+        if candidate.transfer {
+            cx.note(TRANSFERRED, None);
+        }
+        self.become_leader(cx);
+    }
+
+    /// Becomes the leader of the term that it won, or that the reconfiguration entry assigned to it. It always appends a no-op, even after
+    /// a reconfiguration entry: without an entry of its own term it could not commit entries of older terms (§5.4.2).
+    pub(super) fn become_leader(&mut self, cx: &mut Context<Self>) {
+        assert_eq!(self.vote, Some(cx.config.me), "a leader must have voted for itself");
+        cx.note(ELECTED, None);
+        cx.disarm(Timer::Election);
+        cx.arm(Timer::Heartbeat, cx.config.heartbeat);
+        let length = self.log.length();
+        self.role = Role::Leader(Box::new(Leader {
+            term_start: length,
+            peers: cx.config.voters().iter().map(|id| Progress::probing(id, length, cx.now)).collect(),
+            proposed: self.log.iter_from(self.committed).filter_map(|entry| entry.value.id()).collect(),
+            reads: LeaderReads::default(),
+            transfer: None,
+        }));
+        self.append(Value::Noop, cx);
+        self.replicate(cx);
+    }
+
+    /// Steps down into a later term reported by another voter.
+    pub(super) fn observe_term(&mut self, term: Term, cx: &mut Context<Self>) {
+        if term > self.term {
+            self.persist_hard_state(term, None, cx);
+            self.become_follower(cx);
+        }
+    }
+
+    /// Accepts `from` as the leader of `term`. If the term is stale, sends `StaleTerm` instead and returns false.
+    pub(super) fn follow_leader(&mut self, from: ReplicaId, term: Term, cx: &mut Context<Self>) -> bool {
+        if term < self.term {
+            cx.send(ReplicaSet::one(from), Message::StaleTerm { term: self.term });
+            return false;
+        }
+        if term > self.term {
+            self.persist_hard_state(term, None, cx);
+            self.become_follower(cx);
+        }
+        assert!(!matches!(self.role, Role::Leader(_)), "a term must have at most one leader");
+        if matches!(self.role, Role::Candidate(_)) {
+            self.become_follower(cx);
+        }
+        if let Role::Follower(follower) = &mut self.role {
+            assert!(follower.leader.is_none_or(|leader| leader == from), "a term must have at most one leader");
+            follower.leader = Some(from);
+            follower.last_contact = cx.now;
+            follower.down = false;
+        }
+        true
+    }
+
+    /// Becomes a follower without a known leader, and fails the reads that were queued here or forwarded to the old leader.
+    pub(super) fn become_follower(&mut self, cx: &mut Context<Self>) {
+        self.fail_forwarded_reads(cx);
+        self.fail_pending_reads(cx);
+        let timeout = random_election_timeout(cx);
+        self.reset_follower(None, timeout, cx);
+    }
+
+    /// Enters the follower role, with `leader` if known, and arms the election timer.
+    pub(super) fn reset_follower(&mut self, leader: Option<ReplicaId>, timeout: Duration, cx: &mut Context<Self>) {
+        self.role = Role::Follower(Follower { leader, last_contact: cx.now, timeout, down: false });
+        cx.disarm(Timer::Heartbeat);
+        cx.arm(Timer::Election, timeout);
+    }
+
+    /// Whether this replica is the leader, or has heard from the leader within an election timeout over a connection that is still up.
+    fn has_live_leader(&self, cx: &Context<Self>) -> bool {
+        match &self.role {
+            Role::Leader(_) => true,
+            Role::Candidate(_) => false,
+            Role::Follower(f) => f.leader.is_some() && !f.down && cx.now.since(f.last_contact) < cx.config.election,
+        }
+    }
+
+    /// Check-quorum (dissertation §6.2): whether the leader has recently heard from a quorum and from itself. Its message to itself is
+    /// delivered only once all earlier records are durable, so a missing one means that its disk has stalled.
+    pub(super) fn check_quorum(&self, cx: &mut Context<Self>) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let active = leader.voters_where(|peer| cx.now.since(peer.last_contact) < cx.config.election);
+        let has_quorum = cx.config.quorums.is_quorum(Phase::Accept, active.with(cx.config.me));
+        if !has_quorum {
+            cx.note(STEPPED_DOWN, None);
+        }
+        has_quorum && active.contains(cx.config.me)
+    }
+
+    /// Handles a lost connection. If the peer is the leader, this replica starts an election after a short random delay that staggers the
+    /// followers.
+    pub(super) fn handle_peer_down(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
+        match &mut self.role {
+            Role::Follower(follower) if follower.leader == Some(id) => {
+                follower.down = true;
+                let spread = u64::try_from(cx.config.heartbeat.as_nanos()).unwrap_or(u64::MAX);
+                let delay = Duration::from_nanos(cx.rng.below(spread));
+                cx.arm(Timer::Election, delay);
+            }
+            Role::Leader(leader) => {
+                if let Some(peer) = leader.peer(id) {
+                    peer.pause(cx.now);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn handle_peer_up(&mut self, id: ReplicaId, cx: &mut Context<Self>) {
+        match &mut self.role {
+            Role::Leader(leader) => {
+                if let Some(peer) = leader.peer(id) {
+                    peer.become_probe(cx.now);
+                }
+                self.replicate(cx);
+            }
+            Role::Follower(follower) if follower.leader == Some(id) => follower.down = false,
+            _ => {}
+        }
+    }
+
+    /// Prepares for shutdown: a leader transfers leadership to the live follower with the longest log (dissertation §3.10).
+    pub(super) fn handle_leave(&mut self, cx: &mut Context<Self>) {
+        let (me, now, election) = (cx.config.me, cx.now, cx.config.election);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let alive = leader.peers.iter().filter(|peer| peer.id != me && now.since(peer.last_contact) < election);
+        // Ties go to the lowest replica id.
+        let best = alive.rev().max_by_key(|peer| peer.matched).map(|peer| peer.id);
+        leader.transfer = best.map(|to| Transfer { to, since: now });
+        self.transfer_leadership(cx);
+    }
+
+    /// Sends `TimeoutNow` to the successor once it has the whole log. The transfer is cancelled after an election timeout.
+    pub(super) fn transfer_leadership(&mut self, cx: &mut Context<Self>) {
+        let length = self.log.length();
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(Transfer { to, since }) = leader.transfer else { return };
+        if cx.now.since(since) >= cx.config.election {
+            leader.transfer = None;
+        } else if leader.peer(to).is_some_and(|peer| peer.matched == length) {
+            // The successor needs votes like any candidate, so nothing is contradicted if the leader restarts and forgets this message.
+            cx.send_after(self.hard_state_ticket, ReplicaSet::one(to), Message::TimeoutNow { term: self.term });
+        }
+    }
+
+    /// Campaigns immediately at the leader's request, skipping the pre-vote. The voters do not protect the old leader.
+    pub(super) fn handle_timeout_now(&mut self, from: ReplicaId, term: Term, cx: &mut Context<Self>) {
+        if term == self.term && self.leader() == Some(from) {
+            self.campaign(true, cx);
+        }
+    }
+}
+
+/// A random election timeout, between one and two times the configured one.
+pub(super) fn random_election_timeout(cx: &mut Context<Raft>) -> Duration {
+    let election = cx.config.election;
+    election + random_duration(cx, election)
+}
+
+/// A random duration below `limit`.
+pub(super) fn random_duration(cx: &mut Context<Raft>, limit: Duration) -> Duration {
+    Duration::from_nanos(cx.rng.below(u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)))
+}

@@ -1,0 +1,217 @@
+//! Read index (Ongaro's dissertation, 2014, §6.4), for leader-based protocols.
+//!
+//! A leader that knows all decisions made before its term must still confirm that it is the leader. After a read arrives, it sends a round
+//! of heartbeats. If a quorum responds, there was no other leader when the heartbeats were sent, so the decided prefix at that time
+//! includes every write acknowledged before the read. All waiting reads share one round, and rounds overlap. A follower requests the
+//! frontier from the leader and serves the read itself.
+//!
+//! Each protocol implements [`ReadIndex`] to define when its leader is up to date and which quorum confirms its leadership.
+
+use concur_core::{Context, Frontier, Protocol, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket, Time};
+use std::collections::VecDeque;
+use std::fmt::Debug;
+use std::hash::Hash;
+
+/// The maximum number of unconfirmed rounds; further reads wait for the next round.
+const ROUNDS_MAX: usize = 8;
+/// The maximum number of reads waiting for a round, and of forwarded reads. A replica batches all its concurrent reads into one.
+const READS_MAX: usize = 1024;
+
+pub(crate) const READ_SERVED: &str = "read served by index";
+pub(crate) const READ_FORWARDED: &str = "read forwarded";
+
+/// The pending reads at a leader. Each round records the decided prefix at its start.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct LeaderReads<D> {
+    /// The latest round; heartbeats carry its number.
+    pub(crate) round: u64,
+    /// The reads not yet assigned to a round.
+    waiting: Vec<PendingRead>,
+    /// The rounds not yet confirmed by a quorum, oldest first.
+    rounds: VecDeque<ReadRound<D>>,
+}
+
+impl<D> Default for LeaderReads<D> {
+    fn default() -> Self {
+        Self { round: 0, waiting: Vec::new(), rounds: VecDeque::new() }
+    }
+}
+
+/// A read, identified by the replica that serves it and its id there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct PendingRead {
+    origin: ReplicaId,
+    id: ReadId,
+}
+
+#[derive(Debug, Clone, Hash)]
+struct ReadRound<D> {
+    number: u64,
+    decided: D,
+    reads: Vec<PendingRead>,
+}
+
+/// The reads forwarded to the leader, oldest first.
+#[derive(Debug, Clone, Hash, Default)]
+pub(crate) struct ForwardedReads(VecDeque<(ReadId, Time)>);
+
+impl ForwardedReads {
+    /// Removes a read after a response; returns false if it is no longer pending. The response may be to an earlier request, even from an
+    /// earlier leader: that leader confirmed its leadership after the read arrived, so the response is valid.
+    pub(crate) fn remove(&mut self, id: ReadId) -> bool {
+        let found = self.0.iter().position(|(forwarded, _)| *forwarded == id);
+        found.and_then(|index| self.0.remove(index)).is_some()
+    }
+}
+
+/// A protocol whose leader serves reads by read index.
+pub(crate) trait ReadIndex: Protocol {
+    /// The decided prefix, as the leader reports it.
+    type Decided: Copy + Debug + Hash;
+    /// The timer for resending forwarded reads.
+    const RETRY_TIMER: Self::Timer;
+
+    /// The pending reads, if this replica is the leader.
+    fn leader_reads(&mut self) -> Option<&mut LeaderReads<Self::Decided>>;
+    /// The reads forwarded to the leader.
+    fn forwarded(&mut self) -> &mut ForwardedReads;
+    /// The leader, if it is another replica.
+    fn remote_leader(&self) -> Option<ReplicaId>;
+    /// The decided prefix, once this leader knows all decisions made before its term.
+    fn read_index(&self) -> Option<Self::Decided>;
+    /// Whether the voters that acknowledged this round prove that there was no other leader when it began.
+    fn is_leadership_confirmed(&self, round: u64, cx: &Context<Self>) -> bool;
+    /// Sends the heartbeat of a new round.
+    fn send_round(&mut self, cx: &mut Context<Self>);
+    /// The frontier that covers `decided`.
+    fn frontier(decided: Self::Decided, cx: &Context<Self>) -> Frontier;
+    /// Builds a follower's request.
+    fn read_request(id: ReadId) -> Self::Message;
+    /// Builds the leader's response.
+    fn read_response(&self, id: ReadId, decided: Self::Decided) -> Self::Message;
+    /// Builds the response of a replica that is not the leader.
+    fn read_rejection(id: ReadId) -> Self::Message;
+
+    /// Finds the frontier for a read, locally or by forwarding it to the leader.
+    fn read(&mut self, id: ReadId, cx: &mut Context<Self>) {
+        if self.leader_reads().is_some() {
+            return self.enqueue_read((cx.config.me, id), cx);
+        }
+        let Some(leader) = self.remote_leader() else { return cx.refuse_read(id, Refusal::Redirect(None)) };
+        let now = cx.now;
+        let forwarded = &mut self.forwarded().0;
+        if forwarded.len() >= READS_MAX {
+            return cx.refuse_read(id, Refusal::Busy);
+        }
+        if forwarded.is_empty() {
+            cx.arm(Self::RETRY_TIMER, cx.config.heartbeat * 2);
+        }
+        forwarded.push_back((id, now));
+        cx.note(READ_FORWARDED, None);
+        // A request makes no promise, so it waits for no record.
+        cx.send_after(Ticket(0), ReplicaSet::one(leader), Self::read_request(id));
+    }
+
+    /// Handles a follower's request for a frontier. A duplicate gets its own response, and each frontier covers all writes acknowledged
+    /// before that request.
+    fn handle_read_index_request(&mut self, from: ReplicaId, id: ReadId, cx: &mut Context<Self>) {
+        match self.leader_reads() {
+            Some(_) => self.enqueue_read((from, id), cx),
+            None => cx.send_after(Ticket(0), ReplicaSet::one(from), Self::read_rejection(id)), // A rejection makes no promise.
+        }
+    }
+
+    /// Queues a read at the leader.
+    fn enqueue_read(&mut self, (origin, id): (ReplicaId, ReadId), cx: &mut Context<Self>) {
+        let (read, Some(reads)) = (PendingRead { origin, id }, self.leader_reads()) else { return };
+        if reads.waiting.contains(&read) {
+            return;
+        }
+        if reads.waiting.len() >= READS_MAX {
+            return fail_read(read, Refusal::Busy, cx);
+        }
+        reads.waiting.push(read);
+        self.begin_read_round(cx);
+    }
+
+    /// Begins a round for the waiting reads, if this leader is up to date.
+    fn begin_read_round(&mut self, cx: &mut Context<Self>) {
+        let can_begin = |reads: &mut LeaderReads<_>| !reads.waiting.is_empty() && reads.rounds.len() < ROUNDS_MAX;
+        if !self.leader_reads().is_some_and(can_begin) {
+            return;
+        }
+        let (Some(decided), Some(reads)) = (self.read_index(), self.leader_reads()) else { return };
+        reads.round += 1;
+        reads.rounds.push_back(ReadRound { number: reads.round, decided, reads: std::mem::take(&mut reads.waiting) });
+        self.send_round(cx);
+        self.confirm_reads(cx);
+    }
+
+    /// Grants the reads of every round that a quorum has confirmed.
+    fn confirm_reads(&mut self, cx: &mut Context<Self>) {
+        while let Some(number) = self.leader_reads().and_then(|reads| reads.rounds.front()).map(|round| round.number) {
+            if !self.is_leadership_confirmed(number, cx) {
+                return;
+            }
+            let Some(round) = self.leader_reads().and_then(|reads| reads.rounds.pop_front()) else { return };
+            for PendingRead { origin, id } in round.reads {
+                cx.note(READ_SERVED, None);
+                if origin == cx.config.me {
+                    cx.read_at(id, Self::frontier(round.decided, cx));
+                } else {
+                    // A quorum holds these decisions durably, so they stay decided whatever this replica loses in a crash.
+                    cx.send_after(Ticket(0), ReplicaSet::one(origin), self.read_response(id, round.decided));
+                }
+            }
+            self.begin_read_round(cx);
+        }
+    }
+
+    /// Fails a forwarded read, because its receiver is not the leader or is overloaded.
+    fn handle_read_index_rejected(&mut self, id: ReadId, cx: &mut Context<Self>) {
+        if self.forwarded().remove(id) {
+            cx.refuse_read(id, Refusal::Lost);
+        }
+    }
+
+    /// Resends the forwarded reads, and fails those that have waited for an election timeout.
+    fn retry_forwarded_reads(&mut self, cx: &mut Context<Self>) {
+        while let Some(&(id, since)) = self.forwarded().0.front()
+            && cx.now.since(since) >= cx.config.election
+        {
+            self.forwarded().0.pop_front();
+            cx.refuse_read(id, Refusal::Lost);
+        }
+        let leader = self.remote_leader();
+        let forwarded = &self.forwarded().0;
+        let Some(leader) = leader.filter(|_| !forwarded.is_empty()) else { return };
+        for &(id, _) in forwarded {
+            // A request makes no promise, so it waits for no record.
+            cx.send_after(Ticket(0), ReplicaSet::one(leader), Self::read_request(id));
+        }
+        cx.arm(Self::RETRY_TIMER, cx.config.heartbeat * 2);
+    }
+
+    /// Fails the forwarded reads, because their leader is gone.
+    fn fail_forwarded_reads(&mut self, cx: &mut Context<Self>) {
+        for (id, _) in self.forwarded().0.drain(..) {
+            cx.refuse_read(id, Refusal::Lost);
+        }
+    }
+
+    /// Fails the pending reads, because this replica is no longer the leader.
+    fn fail_pending_reads(&mut self, cx: &mut Context<Self>) {
+        let LeaderReads { waiting, rounds, .. } = self.leader_reads().map(std::mem::take).unwrap_or_default();
+        for read in rounds.into_iter().flat_map(|round| round.reads).chain(waiting) {
+            fail_read(read, Refusal::Lost, cx);
+        }
+    }
+}
+
+fn fail_read<P: ReadIndex>(PendingRead { origin, id }: PendingRead, reason: Refusal, cx: &mut Context<P>) {
+    if origin == cx.config.me {
+        cx.refuse_read(id, reason);
+    } else {
+        cx.send_after(Ticket(0), ReplicaSet::one(origin), P::read_rejection(id)); // A rejection makes no promise.
+    }
+}

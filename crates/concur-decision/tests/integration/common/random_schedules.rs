@@ -1,0 +1,308 @@
+//! Random schedules: messages are reordered, delayed, duplicated or lost; disks are slow; replicas crash; links are cut; failure hints are
+//! wrong; checkpoints and snapshots occur. The world checks safety after every step.
+//!
+//! Once the faults stop, all replicas must converge, all reads must complete, and each replica's final proposal must be decided. A
+//! leaderless protocol must then send no further messages.
+
+use super::{Setup, TestProtocol, World, batch, batch_id, replica_id};
+use concur_core::*;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The number of the batch that every replica proposes last.
+const FINAL_BATCH_NUMBER: u64 = 1 << 20;
+
+/// The amount of random testing for a protocol.
+pub(crate) struct SchedulePlan {
+    /// The number of seeds in debug and release builds. The environment variable `NAME_SEEDS` overrides it.
+    pub(crate) seeds: [u64; 2],
+    /// The number of steps with faults.
+    pub(crate) steps: u64,
+    /// More than one in this many seeds must cover each of the protocol's transitions.
+    pub(crate) coverage_divisor: u64,
+    /// Transitions that schedules need not cover, because a scenario tests each of them.
+    pub(crate) rare_transitions: &'static [&'static str],
+}
+
+impl SchedulePlan {
+    /// Runs every seed.
+    pub(crate) fn check<P: TestProtocol>(&self) {
+        let override_seeds = std::env::var(format!("{}_SEEDS", P::TRAITS.name.to_uppercase())).ok().and_then(|seeds| seeds.parse().ok());
+        let seeds = override_seeds.unwrap_or(self.seeds[usize::from(!cfg!(debug_assertions))]);
+        let mut hits: BTreeMap<&'static str, u64> = BTreeMap::new();
+        for seed in 0..seeds {
+            let mut schedule = RandomSchedule::<P>::new(seed);
+            (0..self.steps).for_each(|_| schedule.step());
+            schedule.heal();
+            schedule.world.notes.keys().for_each(|name| *hits.entry(name).or_default() += 1);
+        }
+        for name in P::TRAITS.transitions {
+            let hits = hits.get(name).copied().unwrap_or(0);
+            println!("{hits:>6} seeds  {name}");
+            assert!(hits > seeds / self.coverage_divisor || self.rare_transitions.contains(name), "{name}: {hits} seeds");
+        }
+    }
+}
+
+struct RandomSchedule<P: TestProtocol> {
+    world: World<P>,
+    rng: Rng,
+    /// Faults per million steps, which varies between schedules.
+    faults_ppm: u32,
+    submitted: u64,
+    reads: u64,
+    /// The replicas that received `Input::Leave`.
+    left: BTreeSet<usize>,
+    /// A sample of sent messages to replay much later, if this schedule replays messages.
+    replay_pool: Option<Vec<InFlightMessage<P>>>,
+}
+
+/// A message with its sender and recipient.
+type InFlightMessage<P> = (ReplicaId, ReplicaId, <P as Protocol>::Message);
+
+/// The maximum number of messages kept for replay.
+const REPLAY_POOL_MAX: usize = 128;
+
+impl<P: TestProtocol> RandomSchedule<P> {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        let voters = [3, 3, 3, 5, 5, 1, 2, 4, 6, 7][rng.below(10) as usize];
+        let mut setup = Setup {
+            seed,
+            message_bytes_max: [1, 200, 1 << 20][rng.below(3) as usize],
+            retained_bytes_max: [0, 200, 1 << 20][rng.below(3) as usize],
+            window_max: 4,
+            first_leader: rng.chance(300_000).then(|| replica_id(0)),
+            fresh: rng.chance(700_000),
+            ..Setup::with_voters(voters)
+        };
+        if rng.chance(100_000) {
+            setup.quorums.rule = QuorumRule::Weighted { weights: (0..voters as u64).map(|i| 1 + i % 2).collect() };
+        }
+        let mut world = World::new(setup);
+        world.nodes.iter_mut().for_each(|node| node.instant_sync = rng.chance(300_000));
+        let faults_ppm = [50_000, 50_000, 150_000][rng.below(3) as usize];
+        let replay_pool = rng.chance(500_000).then(Vec::new);
+        Self { world, rng, faults_ppm, submitted: 0, reads: 0, left: BTreeSet::new(), replay_pool }
+    }
+
+    fn random_replica(&mut self) -> usize {
+        self.rng.below(self.world.nodes.len() as u64) as usize
+    }
+
+    fn step(&mut self) {
+        if self.rng.chance(self.faults_ppm) { self.inject_fault() } else { self.normal_step() }
+    }
+
+    fn normal_step(&mut self) {
+        let i = self.random_replica();
+        match self.rng.below(100) {
+            0..54 => self.deliver(),
+            54..64 => self.advance_time(),
+            64..82 => self.world.sync(i),
+            82..91 => self.submit(i),
+            91..95 => self.read(i),
+            95..97 => self.compact(i),
+            97..99 => self.world.install(i),
+            _ => self.world.input(i, Input::Wanted(Instance::slot(self.world.nodes[i].executed))),
+        }
+    }
+
+    fn inject_fault(&mut self) {
+        let (i, j) = (self.random_replica(), self.random_replica());
+        match self.rng.below(100) {
+            0..20 => self.crash(i),
+            20..45 => self.restart(i),
+            45..51 if i != j => drop(self.world.cut_links.insert((replica_id(i), replica_id(j)))),
+            45..51 => {}
+            51..58 => self.world.isolate(&[i]),
+            58..72 => self.world.cut_links.clear(),
+            72..87 => self.world.input(i, Input::Peer(replica_id(j), if self.rng.chance(500_000) { Health::Down } else { Health::Up })),
+            87..97 => self.world.nodes[i].instant_sync = self.rng.chance(300_000),
+            _ => self.leave(i),
+        }
+    }
+
+    /// Delivers a message, usually the oldest. Sometimes reorders, duplicates or drops one instead. A replica's messages to itself arrive
+    /// exactly once.
+    fn deliver(&mut self) {
+        if self.world.in_flight.is_empty() {
+            return self.advance_time();
+        }
+        let index = self.rng.below(self.world.in_flight.len() as u64) as usize;
+        self.replay_old_message(index);
+        let (from, to, _) = self.world.in_flight[index];
+        match self.rng.below(100) {
+            0..65 => self.world.deliver(0),
+            90..95 if from != to => {
+                let duplicate = self.world.in_flight[index].clone();
+                self.world.in_flight.push(duplicate);
+                self.world.deliver(index);
+            }
+            95.. if from != to => drop(self.world.in_flight.remove(index)),
+            _ => self.world.deliver(index),
+        }
+    }
+
+    /// Saves a message for replay, and sometimes replays an old one, such as the response to an earlier attempt.
+    fn replay_old_message(&mut self, index: usize) {
+        let Some(old) = &mut self.replay_pool else { return };
+        let message_copy = self.world.in_flight[index].clone();
+        if message_copy.0 != message_copy.1 {
+            if old.len() < REPLAY_POOL_MAX {
+                old.push(message_copy);
+            } else {
+                old[self.rng.below(REPLAY_POOL_MAX as u64) as usize] = message_copy;
+            }
+        }
+        if !old.is_empty() && self.rng.chance(150_000) {
+            let (from, to, message) = old[self.rng.below(old.len() as u64) as usize].clone();
+            self.world.receive(from, to, &message);
+        }
+    }
+
+    fn advance_time(&mut self) {
+        let until = self.world.now + Duration::from_millis(self.rng.below(300));
+        if !self.world.fire_timer(until) {
+            self.world.now = until;
+        }
+    }
+
+    /// Proposes a value, usually a new one, at the leader if there is one, and sometimes at any replica.
+    fn submit(&mut self, i: usize) {
+        let at = self.proposer().filter(|_| self.rng.chance(800_000)).unwrap_or(i);
+        self.submitted += u64::from(self.rng.chance(900_000));
+        let origin = self.random_replica();
+        self.world.input(at, Input::Submit(batch(origin, self.submitted)));
+    }
+
+    fn proposer(&self) -> Option<usize> {
+        self.world.leader().filter(|_| P::TRAITS.has_leader)
+    }
+
+    fn read(&mut self, i: usize) {
+        self.reads += 1;
+        self.world.read(i, self.reads);
+    }
+
+    fn compact(&mut self, i: usize) {
+        if self.world.nodes[i].core.is_some() {
+            self.world.compact(i);
+        }
+        // The frontier of an earlier epoch must truncate nothing.
+        self.world.input(i, Input::Floor(Frontier::default()));
+    }
+
+    fn crash(&mut self, i: usize) {
+        let surviving_records = self.rng.below(self.world.nodes[i].disk.unsynced.len() as u64 + 1) as usize;
+        self.world.crash(i, surviving_records);
+    }
+
+    fn restart(&mut self, i: usize) {
+        if self.world.nodes[i].core.is_none() {
+            self.world.start(i).expect("consistent records");
+        }
+    }
+
+    fn leave(&mut self, i: usize) {
+        self.world.input(i, Input::Leave);
+        self.left.insert(i);
+    }
+
+    /// Ends all faults. Within a few election timeouts all replicas must have applied the same values, including a new one.
+    fn heal(&mut self) {
+        self.world.cut_links.clear();
+        if !P::TRAITS.has_leader {
+            // A replica that has left stays inactive until it restarts.
+            std::mem::take(&mut self.left).into_iter().for_each(|i| self.crash(i));
+        }
+        for i in 0..self.world.nodes.len() {
+            self.restart(i);
+            self.world.nodes[i].instant_sync = true;
+            self.world.sync(i);
+        }
+        let (before, pause) = (P::final_position(&self.world), P::ELECTION.as_millis() as u64 / 2);
+        for _ in 0..20 {
+            self.run_without_faults(pause);
+            self.submitted += 1;
+            let i = self.random_replica();
+            self.propose(i, self.submitted);
+        }
+        self.world.run(pause);
+        if !P::TRAITS.has_leader {
+            (0..20).for_each(|_| self.run_without_faults(1_000));
+        }
+        assert!(P::final_position(&self.world) > before, "{}: nothing new was decided", self.describe());
+        self.check_end();
+        self.propose_final_batches();
+        self.check_end();
+    }
+
+    /// Advances time, and installs the snapshots that replicas request.
+    fn run_without_faults(&mut self, millis: u64) {
+        self.world.run(millis);
+        for i in 0..self.world.nodes.len() {
+            self.world.install(i);
+            self.world.nodes[i].fetches.clear();
+        }
+    }
+
+    /// Proposes at the leader if there is one, and follows one redirect.
+    fn propose(&mut self, origin: usize, number: u64) {
+        let at = self.proposer().unwrap_or(origin);
+        self.world.input(at, Input::Submit(batch(origin, number)));
+        if let Some(&(refused, Refusal::Redirect(Some(to)))) = self.world.nodes[at].refused.last()
+            && refused == batch_id(origin, number)
+        {
+            self.world.nodes[at].refused.pop();
+            self.world.input(usize::from(to.0), Input::Submit(batch(origin, number)));
+        }
+    }
+
+    /// Every replica proposes once more. A rejected proposal is retried once, following any redirect.
+    fn propose_final_batches(&mut self) {
+        self.world.nodes.iter_mut().for_each(|node| node.refused.clear());
+        (0..self.world.nodes.len()).for_each(|i| self.propose(i, FINAL_BATCH_NUMBER));
+        (0..10).for_each(|_| self.run_without_faults(1_000));
+        let refused: Vec<_> = self.world.nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.refused)).collect();
+        if !refused.is_empty() {
+            refused.into_iter().for_each(|(id, reason)| self.retry_proposal(id, reason));
+            (0..10).for_each(|_| self.run_without_faults(1_000));
+        }
+        let decided: BTreeSet<BatchId> = self.world.chosen.values().filter_map(Value::id).collect();
+        for i in 0..self.world.nodes.len() {
+            assert!(
+                decided.contains(&batch_id(i, FINAL_BATCH_NUMBER)),
+                "{}: the final proposal of replica {i} is not decided",
+                self.describe()
+            );
+        }
+    }
+
+    fn retry_proposal(&mut self, id: BatchId, reason: Refusal) {
+        let origin = usize::from(id.origin.0);
+        match reason {
+            Refusal::Redirect(Some(to)) => self.world.input(usize::from(to.0), Input::Submit(batch(origin, id.number))),
+            _ => self.propose(origin, id.number),
+        }
+    }
+
+    fn check_end(&self) {
+        let end = self.world.nodes[0].executed;
+        assert!(end >= P::final_position(&self.world), "{}: not all decided values are applied", self.describe());
+        assert!(
+            self.world.nodes.iter().all(|node| node.executed == end),
+            "{}: the replicas have applied different prefixes",
+            self.describe()
+        );
+        assert_eq!(self.world.chosen.range(..end).count() as u64, end, "{}", self.describe());
+        assert!(self.world.pending_reads.is_empty(), "{}: reads without a response {:?}", self.describe(), self.world.pending_reads);
+        assert!(P::TRAITS.has_leader || self.world.is_idle(), "{}: not idle {:?}", self.describe(), self.world.in_flight);
+    }
+
+    fn describe(&self) -> String {
+        let descriptions =
+            self.world.nodes.iter().map(|node| format!("\n{} executed, {:?}", node.executed, node.core.as_ref().map(P::inspect)));
+        format!("seed {}:{}\n", self.world.setup.seed, descriptions.collect::<String>())
+    }
+}

@@ -1,0 +1,486 @@
+//! The table of applied batches and client sessions, used for deduplication. It is part of the replicated state and of every snapshot.
+//!
+//! Non-conflicting commands may be applied in different orders, and the table must end up the same. So a session stores the *set* of
+//! applied sequence numbers, not just the last one, with the replies that its client may still request. Batch ids form one set per boot of
+//! their origin. Two commands of a session conflict only if they have the same number, and all of them conflict with the opening of the
+//! session ([`SessionPosition::footprint`]).
+//!
+//! A session expires only by group time ([`AppliedTable::tick`]), or by logged time if the group does not agree on time. The table limits
+//! neither the number of sessions nor the unclaimed replies, because rejecting one would make commands conflict. Admission control must
+//! enforce those limits.
+
+use crate::diverged_state::{CapturedEntries, DivergedState, ReplayEntry};
+use bytes::Bytes;
+use concur_core::wire::encode_to_bytes;
+use concur_core::{
+    BatchId, BootCount, Change, Corrupt, DEADLINE_ALLOWANCE_MS, ELAPSED_MS_MAX, Footprint, Malformed, RangeSet, Reader, ReplicaId,
+    SessionId, Span, Wire, wire_struct,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A command's position in its client session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct SessionPosition {
+    /// The session.
+    pub session: SessionId,
+    /// The command's sequence number in the session; each number is applied at most once.
+    pub number: u64,
+    /// The client has received the replies to all numbers below this one.
+    pub received_below: u64,
+}
+
+impl Wire for SessionPosition {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.session.put(out);
+        self.number.put(out);
+        self.received_below.put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        let position = Self { session: Wire::get(r)?, number: Wire::get(r)?, received_below: Wire::get(r)? };
+        // `u64::MAX` is excluded, because the applied numbers are stored as half-open ranges.
+        if position.number > Self::NUMBER_MAX { Err(Malformed { what: "number in a session" }) } else { Ok(position) }
+    }
+}
+
+impl SessionPosition {
+    /// The highest number of a command in a session.
+    pub const NUMBER_MAX: u64 = u64::MAX - 1;
+
+    /// The footprint that a session adds to its command: it reads the session and writes the command's number. So two commands with the
+    /// same number are ordered identically on all replicas, which all apply the same one.
+    pub fn footprint(&self) -> Footprint {
+        let (mut session, mut number) = (session_key(self.session), session_key(self.session));
+        session.push(0);
+        number.push(1);
+        number.extend_from_slice(&self.number.to_be_bytes());
+        Footprint::Spans { reads: vec![Span::Key(session.into())], writes: vec![Span::Key(number.into())] }
+    }
+
+    /// The footprint of opening a session, which conflicts with every command of the session.
+    pub fn open_footprint(session: SessionId) -> Footprint {
+        let mut key = session_key(session);
+        key.push(0);
+        Footprint::write(key.into())
+    }
+}
+
+/// A synthetic key for a session. If it collides with a state machine key, two commands are merely ordered unnecessarily.
+fn session_key(session: SessionId) -> Vec<u8> {
+    let mut key = Vec::with_capacity(32);
+    key.extend_from_slice(b"\0session\0");
+    key.extend_from_slice(&session.0.to_be_bytes());
+    key
+}
+
+/// The applied batches and the clients' sessions.
+#[derive(Debug, Clone, Default)]
+pub struct AppliedTable {
+    batches: BTreeMap<(ReplicaId, BootCount), RangeSet>,
+    sessions: BTreeMap<SessionId, Session>,
+    logged_ms: u64,
+    /// The group time; `None` if sessions expire by logged time.
+    group_time: Option<GroupTime>,
+    group_time_changed: bool,
+    /// Set if the members' states may have diverged, because they predate the group's agreement on time.
+    diverged: Option<DivergedState>,
+    diverged_changed: bool,
+    changed_batches: BTreeSet<(ReplicaId, BootCount)>,
+    changed_sessions: BTreeSet<SessionId>,
+}
+
+/// The time on which the group agrees, advanced by ticks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct GroupTime {
+    /// The number of applied ticks. A tick carries the previous count, so if two cover the same interval only the first counts.
+    ticks: u64,
+    ms: u64,
+}
+
+wire_struct!(GroupTime { ticks, ms });
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Session {
+    /// When its last command was applied, on the clock used for session expiry.
+    active_ms: u64,
+    /// The client no longer requests replies below this number.
+    received_below: u64,
+    applied: RangeSet,
+    replies: BTreeMap<u64, Bytes>,
+}
+
+wire_struct!(Session { active_ms, received_below, applied, replies });
+
+/// The result of checking a command against its session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DedupResult {
+    /// The command is new and must be applied.
+    New,
+    /// The command was already applied, with this reply. The reply is empty if the client has acknowledged it.
+    Duplicate(Bytes),
+    /// The session does not exist.
+    NoSession,
+}
+
+const BATCHES_TAG: u8 = b'b';
+const SESSIONS_TAG: u8 = b's';
+const LOGGED_TIME_TAG: u8 = b't';
+const GROUP_TIME_TAG: u8 = b'e';
+const DIVERGED_TAG: u8 = b'p';
+
+impl AppliedTable {
+    /// Marks a batch as applied. Returns false if it already was.
+    pub fn insert_batch(&mut self, id: BatchId) -> bool {
+        let first = self.batches.entry((id.origin, id.boot)).or_default().insert(id.number);
+        if first {
+            self.changed_batches.insert((id.origin, id.boot));
+        }
+        first
+    }
+
+    /// Whether a batch was applied.
+    pub fn contains(&self, id: BatchId) -> bool {
+        self.batches.get(&(id.origin, id.boot)).is_some_and(|numbers| numbers.contains(id.number))
+    }
+
+    /// Advances logged time, which never decreases, and returns it.
+    pub fn advance_time(&mut self, logged_ms: u64) -> u64 {
+        self.logged_ms = self.logged_ms.max(logged_ms);
+        self.logged_ms
+    }
+
+    /// Logged time.
+    pub fn logged_ms(&self) -> u64 {
+        self.logged_ms
+    }
+
+    /// Switches session expiry to group time and resets every session's idle time. Returns false if group time was already enabled.
+    pub fn enable_group_time(&mut self) -> bool {
+        if self.group_time.is_some() {
+            return false;
+        }
+        (self.group_time, self.group_time_changed) = (Some(GroupTime::default()), true);
+        for (&id, session) in &mut self.sessions {
+            session.active_ms = 0;
+            self.changed_sessions.insert(id);
+        }
+        true
+    }
+
+    /// Records that the members' states may have diverged; see [`add_captured_part`](Self::add_captured_part).
+    pub fn mark_diverged(&mut self) {
+        (self.diverged, self.diverged_changed) = (Some(DivergedState::default()), true);
+    }
+
+    /// Whether the members' states may have diverged.
+    pub fn is_diverged(&self) -> bool {
+        self.diverged.is_some()
+    }
+
+    /// Records that a member captures its state at this position, on behalf of all members.
+    pub fn begin_capture(&mut self, capture_id: BatchId) {
+        if let Some(diverged) = &mut self.diverged {
+            diverged.begin_capture(capture_id);
+            self.diverged_changed = true;
+        }
+    }
+
+    /// Records an entry applied after the capture, to replay it on the captured state.
+    pub fn record_for_replay(&mut self, entry: impl FnOnce() -> ReplayEntry) {
+        if let Some(diverged) = self.diverged.as_mut().filter(|diverged| diverged.is_captured()) {
+            diverged.record(entry());
+            self.diverged_changed = true;
+        }
+    }
+
+    /// Adds a part of the captured state. Once it is complete, returns that state and the entries to replay on it.
+    pub fn add_captured_part(
+        &mut self,
+        capture_id: BatchId,
+        part: (u64, u64),
+        entries: CapturedEntries,
+    ) -> Option<(CapturedEntries, Vec<ReplayEntry>)> {
+        self.diverged_changed |= self.diverged.is_some();
+        Some(self.diverged.take_if(|diverged| diverged.add_part(capture_id, part, entries))?.into_state())
+    }
+
+    /// The number of applied ticks; `None` if the group does not agree on time.
+    pub fn ticks(&self) -> Option<u64> {
+        self.group_time.map(|group_time| group_time.ticks)
+    }
+
+    /// Applies a member's report that `by_ms` have elapsed since the tick `after`. Returns the time that the group counts; `None` if that
+    /// interval was already counted.
+    pub fn tick(&mut self, after: u64, by_ms: u64) -> Option<u64> {
+        self.tick_up_to(after, by_ms, ELAPSED_MS_MAX)
+    }
+
+    /// Like [`tick`](Self::tick), for a tick that may count up to `by_ms_max`.
+    pub fn tick_up_to(&mut self, after: u64, by_ms: u64, by_ms_max: u64) -> Option<u64> {
+        let group_time = self.group_time.as_mut().filter(|group_time| group_time.ticks == after)?;
+        let by_ms = by_ms.min(by_ms_max);
+        (group_time.ticks, group_time.ms) = (after + 1, group_time.ms.saturating_add(by_ms));
+        self.group_time_changed = true;
+        Some(by_ms)
+    }
+
+    /// Like [`tick`](Self::tick), without a limit on the time. A session that was active since the last tick is not charged for it.
+    /// Returns whether the tick counted.
+    pub fn tick_sessions(&mut self, after: u64, by_ms: u64) -> bool {
+        let before_ms = self.session_ms(0);
+        if self.tick_up_to(after, by_ms, u64::MAX).is_none() {
+            return false;
+        }
+        // Just before the new time, so that the next tick can distinguish these sessions from those that become active again.
+        let active_ms = self.session_ms(0).saturating_sub(1).max(before_ms);
+        for (&id, session) in self.sessions.iter_mut().filter(|(_, session)| session.active_ms >= before_ms) {
+            session.active_ms = session.active_ms.max(active_ms);
+            self.changed_sessions.insert(id);
+        }
+        true
+    }
+
+    /// The time used for session expiry, given the logged time.
+    fn session_ms(&self, time_ms: u64) -> u64 {
+        self.group_time.map_or(time_ms, |group_time| group_time.ms)
+    }
+
+    /// A session that was last active before this time has been idle for longer than `idle_ms`.
+    fn idle_cutoff_ms(&self, idle_ms: u64, time_ms: u64) -> u64 {
+        let ahead_ms = if self.group_time.is_some() { DEADLINE_ALLOWANCE_MS } else { 0 };
+        self.session_ms(time_ms).saturating_sub(idle_ms.saturating_add(ahead_ms))
+    }
+
+    /// Opens a session; opening it again has no effect.
+    pub fn open_session(&mut self, id: SessionId, time_ms: u64) {
+        let time_ms = self.session_ms(time_ms);
+        let session = self.sessions.entry(id).or_default();
+        session.active_ms = session.active_ms.max(time_ms);
+        self.changed_sessions.insert(id);
+    }
+
+    /// Checks whether a session's command must be applied, and marks it as applied.
+    pub fn deduplicate(&mut self, at: SessionPosition, time_ms: u64) -> DedupResult {
+        let time_ms = self.session_ms(time_ms);
+        let Some(session) = self.sessions.get_mut(&at.session) else {
+            return DedupResult::NoSession;
+        };
+        session.active_ms = session.active_ms.max(time_ms);
+        session.received_below = session.received_below.max(at.received_below);
+        while session.replies.first_key_value().is_some_and(|(&number, _)| number < session.received_below) {
+            session.replies.pop_first();
+        }
+        self.changed_sessions.insert(at.session);
+        if session.applied.insert(at.number) {
+            return DedupResult::New;
+        }
+        DedupResult::Duplicate(session.replies.get(&at.number).cloned().unwrap_or_default())
+    }
+
+    /// Caches the reply to a command in case the client retries.
+    pub fn cache_reply(&mut self, at: SessionPosition, reply: Bytes) {
+        if let Some(session) = self.sessions.get_mut(&at.session)
+            && at.number >= session.received_below
+        {
+            session.replies.insert(at.number, reply);
+        }
+    }
+
+    /// Expires the sessions that have had no command for `idle_ms`.
+    pub fn expire_sessions(&mut self, idle_ms: u64, time_ms: u64) {
+        let before_ms = self.idle_cutoff_ms(idle_ms, time_ms);
+        let changed = &mut self.changed_sessions;
+        self.sessions.retain(|&id, session| {
+            let live = session.active_ms >= before_ms;
+            if !live {
+                changed.insert(id);
+            }
+            live
+        });
+    }
+
+    /// Whether any session has had no command for `idle_ms`.
+    pub fn has_idle_session(&self, idle_ms: u64, time_ms: u64) -> bool {
+        let before_ms = self.idle_cutoff_ms(idle_ms, time_ms);
+        self.sessions.values().any(|session| session.active_ms < before_ms)
+    }
+
+    /// The number of sessions.
+    pub fn sessions(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// Takes the changes to the stored state since the last call.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        let mut out = Vec::with_capacity(2);
+        for key in std::mem::take(&mut self.changed_batches) {
+            let value = self.batches.get(&key).map(Wire::to_bytes);
+            out.push(Change { key: entry_key(BATCHES_TAG, &key), value });
+        }
+        for id in std::mem::take(&mut self.changed_sessions) {
+            let value = self.sessions.get(&id).map(Wire::to_bytes);
+            out.push(Change { key: entry_key(SESSIONS_TAG, &id), value });
+        }
+        if !out.is_empty() {
+            out.push(Change { key: entry_key(LOGGED_TIME_TAG, &()), value: Some(self.logged_ms.to_bytes()) });
+        }
+        if std::mem::take(&mut self.group_time_changed) {
+            out.push(Change { key: entry_key(GROUP_TIME_TAG, &()), value: self.group_time.map(|group_time| group_time.to_bytes()) });
+        }
+        if std::mem::take(&mut self.diverged_changed) {
+            out.push(Change { key: entry_key(DIVERGED_TAG, &()), value: self.diverged.as_ref().map(Wire::to_bytes) });
+        }
+        out
+    }
+
+    /// The whole table as state entries.
+    pub fn state_entries(&self) -> Vec<(Bytes, Bytes)> {
+        let batches = self.batches.iter().map(|(key, numbers)| (entry_key(BATCHES_TAG, key), numbers.to_bytes()));
+        let sessions = self.sessions.iter().map(|(id, session)| (entry_key(SESSIONS_TAG, id), session.to_bytes()));
+        let logged = std::iter::once((entry_key(LOGGED_TIME_TAG, &()), self.logged_ms.to_bytes()));
+        let group_time = self.group_time.iter().map(|group_time| (entry_key(GROUP_TIME_TAG, &()), group_time.to_bytes()));
+        let diverged = self.diverged.iter().map(|diverged| (entry_key(DIVERGED_TAG, &()), diverged.to_bytes()));
+        batches.chain(sessions).chain(logged).chain(group_time).chain(diverged).collect()
+    }
+
+    /// Loads one state entry.
+    pub fn load(&mut self, key: &Bytes, value: &Bytes) -> Result<(), Corrupt> {
+        match key.first() {
+            Some(&BATCHES_TAG) => {
+                self.batches.insert(Wire::from_bytes(&key.slice(1..))?, RangeSet::from_bytes(value)?);
+            }
+            Some(&SESSIONS_TAG) => {
+                self.sessions.insert(SessionId::from_bytes(&key.slice(1..))?, Session::from_bytes(value)?);
+            }
+            Some(&LOGGED_TIME_TAG) => self.logged_ms = u64::from_bytes(value)?,
+            Some(&GROUP_TIME_TAG) => self.group_time = Some(GroupTime::from_bytes(value)?),
+            Some(&DIVERGED_TAG) => self.diverged = Some(DivergedState::from_bytes(value)?),
+            _ => return Err(Corrupt::new("unknown entry in the table of applied batches and sessions")),
+        }
+        Ok(())
+    }
+
+    /// A hash of the part on which two replicas with equal frontiers must agree.
+    pub fn digest(&self) -> u64 {
+        let mut bytes = Vec::new();
+        for (key, value) in self.state_entries() {
+            // The replay entries after a capture are stored in apply order, which may differ between replicas.
+            if ![Some(&LOGGED_TIME_TAG), Some(&DIVERGED_TAG)].contains(&key.first()) {
+                key.put(&mut bytes);
+                value.put(&mut bytes);
+            }
+        }
+        bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    }
+}
+
+fn entry_key(kind: u8, key: &impl Wire) -> Bytes {
+    encode_to_bytes(|out| {
+        out.push(kind);
+        key.put(out);
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(number: u64, received_below: u64) -> SessionPosition {
+        SessionPosition { session: SessionId(9), number, received_below }
+    }
+
+    #[test]
+    fn session_command_runs_once_and_keeps_its_reply() {
+        let mut table = AppliedTable::default();
+        assert_eq!(table.deduplicate(at(0, 0), 5), DedupResult::NoSession);
+        table.open_session(SessionId(9), 5);
+        assert_eq!(table.deduplicate(at(0, 0), 5), DedupResult::New);
+        table.cache_reply(at(0, 0), Bytes::from_static(b"r"));
+        assert_eq!(table.deduplicate(at(0, 0), 6), DedupResult::Duplicate(Bytes::from_static(b"r")));
+        assert_eq!(table.deduplicate(at(1, 1), 7), DedupResult::New);
+        assert_eq!(table.deduplicate(at(0, 0), 8), DedupResult::Duplicate(Bytes::new()));
+        table.expire_sessions(0, 9);
+        assert_eq!(table.sessions(), 0);
+    }
+
+    #[test]
+    fn sessions_expire_by_group_time_not_wall_clocks() {
+        const HOUR_MS: u64 = 3_600_000;
+        let mut table = AppliedTable::default();
+        table.open_session(SessionId(9), HOUR_MS);
+        assert_eq!((table.tick(0, 400), table.ticks()), (None, None));
+        assert!(table.enable_group_time() && !table.enable_group_time());
+        table.expire_sessions(1000, 9 * HOUR_MS);
+        assert_eq!(table.sessions(), 1, "a clock that runs ahead expires nothing");
+        assert_eq!(table.tick(0, 10_000), Some(ELAPSED_MS_MAX), "one tick's elapsed time is capped");
+        assert_eq!(table.tick(0, 400), None, "time that is reported twice counts once");
+        for after in 1..4 {
+            assert!(!table.has_idle_session(1000, 0));
+            assert_eq!(table.tick(after, 399), Some(399));
+        }
+        assert!(table.has_idle_session(1000, 0), "1597 ms exceed 1000 ms and the allowance");
+        let mut copy = AppliedTable::default();
+        for (key, value) in table.state_entries() {
+            copy.load(&key, &value).unwrap();
+        }
+        assert_eq!((copy.digest(), copy.ticks()), (table.digest(), Some(4)));
+        copy.expire_sessions(1000, 0);
+        assert_eq!(copy.sessions(), 0);
+    }
+
+    #[test]
+    fn table_is_independent_of_apply_order() {
+        let run = |order: &[u64]| {
+            let mut table = AppliedTable::default();
+            table.open_session(SessionId(9), 0);
+            for &n in order {
+                if table.deduplicate(at(n, n / 2), n) == DedupResult::New {
+                    table.cache_reply(at(n, n / 2), Bytes::from(vec![n as u8]));
+                }
+            }
+            table.digest()
+        };
+        assert_eq!(run(&[0, 1, 2, 3, 4]), run(&[4, 2, 0, 1, 3]));
+    }
+
+    #[test]
+    fn session_footprints_conflict_where_the_order_matters() {
+        let other = SessionPosition { session: SessionId(8), number: 0, received_below: 0 };
+        assert!(!at(0, 0).footprint().interferes(&at(1, 0).footprint()));
+        assert!(!at(0, 0).footprint().interferes(&other.footprint()));
+        assert!(at(0, 0).footprint().interferes(&at(0, 1).footprint()));
+        assert!(at(0, 0).footprint().interferes(&SessionPosition::open_footprint(SessionId(9))));
+        assert!(!at(0, 0).footprint().interferes(&SessionPosition::open_footprint(SessionId(8))));
+    }
+
+    #[test]
+    fn state_entries_and_changes_restore_the_table() {
+        let mut table = AppliedTable::default();
+        table.open_session(SessionId(9), 3);
+        table.deduplicate(at(4, 0), 3);
+        table.cache_reply(at(4, 0), Bytes::from_static(b"x"));
+        table.insert_batch(BatchId { origin: ReplicaId(1), boot: BootCount(300), number: 2 });
+        let mut copy = AppliedTable::default();
+        for (key, value) in table.state_entries() {
+            copy.load(&key, &value).unwrap();
+        }
+        assert_eq!(copy.digest(), table.digest());
+        let mut replayed = AppliedTable::default();
+        for change in table.take_changes() {
+            replayed.load(&change.key, &change.value.unwrap()).unwrap();
+        }
+        assert_eq!(replayed.digest(), table.digest());
+    }
+
+    #[test]
+    fn session_tick_charges_a_session_only_for_whole_intervals() {
+        let mut table = AppliedTable::default();
+        table.enable_group_time();
+        table.open_session(SessionId(1), 0);
+        for after in 0..2 {
+            assert!(table.tick_sessions(after, 60_000) && !table.tick_sessions(after, 60_000));
+            assert!(!table.has_idle_session(60_000, 0));
+        }
+        assert!(table.tick_sessions(2, 60_000) && table.has_idle_session(119_000, 0));
+    }
+}

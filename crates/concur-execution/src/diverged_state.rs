@@ -1,0 +1,92 @@
+//! Reconciliation of diverged member states: one member's state is captured, and everything applied afterwards is recorded for replay.
+//!
+//! The first release left deleted keys in the engine if the state machine reported no changes, so they reappeared on members that
+//! restarted. Once every member runs a release with the fix, the group agrees on one state: that of one member at a committed position,
+//! with everything committed since replayed on top. So no member has to guess, and no acknowledged command is lost.
+
+use bytes::Bytes;
+use concur_core::{BatchId, wire_enum, wire_struct};
+
+/// If more than this is applied before the captured state arrives, the capture is abandoned and repeated.
+const REPLAY_BYTES_MAX: u64 = 16 << 20;
+
+/// The progress of reconciling states that may have diverged.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DivergedState {
+    /// The id of the batch that marks the capture position.
+    capture_id: Option<BatchId>,
+    /// The entries applied since the capture.
+    replay: Vec<ReplayEntry>,
+    replay_bytes: u64,
+    /// The parts of the captured state that have arrived, by number.
+    parts: Vec<(u64, CapturedEntries)>,
+}
+
+wire_struct!(DivergedState { capture_id, replay, replay_bytes, parts });
+
+/// The key-value entries of a state machine's captured state.
+pub type CapturedEntries = Vec<(Bytes, Bytes)>;
+
+/// An operation applied after the capture, to be replayed on the captured state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReplayEntry {
+    /// A command, with its logged time.
+    Command {
+        /// The command.
+        body: Bytes,
+        /// Its logged time.
+        time_ms: u64,
+    },
+    /// Group time has elapsed.
+    Elapsed {
+        /// The elapsed time in milliseconds.
+        by_ms: u64,
+    },
+}
+
+wire_enum!(ReplayEntry { 0 => Command { body, time_ms }, 1 => Elapsed { by_ms } });
+
+impl DivergedState {
+    /// Starts a capture at the current position; everything applied from now on is recorded. A later capture replaces an earlier one.
+    pub(crate) fn begin_capture(&mut self, capture_id: BatchId) {
+        *self = Self { capture_id: Some(capture_id), ..Self::default() };
+    }
+
+    /// Whether a state was captured.
+    pub(crate) fn is_captured(&self) -> bool {
+        self.capture_id.is_some()
+    }
+
+    /// Records an entry applied since the capture.
+    pub(crate) fn record(&mut self, entry: ReplayEntry) {
+        self.replay_bytes += entry.size_bytes();
+        self.replay.push(entry);
+        if self.replay_bytes > REPLAY_BYTES_MAX {
+            *self = Self::default();
+        }
+    }
+
+    /// Adds a part of the captured state and returns whether all `parts` have arrived. Parts of another capture are dropped.
+    pub(crate) fn add_part(&mut self, capture_id: BatchId, (part, parts): (u64, u64), entries: CapturedEntries) -> bool {
+        let is_new = self.capture_id == Some(capture_id) && self.parts.iter().all(|(known, _)| *known != part);
+        if is_new {
+            self.parts.push((part, entries));
+        }
+        is_new && self.parts.len() as u64 == parts
+    }
+
+    /// Returns the captured state and the entries to replay on it.
+    pub(crate) fn into_state(mut self) -> (CapturedEntries, Vec<ReplayEntry>) {
+        self.parts.sort_by_key(|(part, _)| *part);
+        (self.parts.into_iter().flat_map(|(_, entries)| entries).collect(), self.replay)
+    }
+}
+
+impl ReplayEntry {
+    fn size_bytes(&self) -> u64 {
+        match self {
+            Self::Command { body, .. } => 16 + body.len() as u64,
+            Self::Elapsed { .. } => 16,
+        }
+    }
+}

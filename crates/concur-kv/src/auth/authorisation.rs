@@ -1,0 +1,206 @@
+//! Authorisation: the permission that each command and query requires.
+//!
+//! | request | requirement |
+//! | --- | --- |
+//! | range, compare | read access to all keys |
+//! | put | write access to the key and to every key of the lease that it attaches to; read access with `prev_kv` |
+//! | delete | write access to all keys; read access with `prev_kv` |
+//! | transaction | the permissions of all operations in both branches, including nested ones |
+//! | lease: grant | any user |
+//! | lease: revoke, keep alive | write access to all keys of the lease |
+//! | lease: time to live | any user; read access to all keys of the lease if they are listed |
+//! | lease: list | read access to every key of every lease |
+//! | alarms | any token or certificate, whatever its name |
+//! | status | any user |
+//! | auth status | none |
+//! | a user's roles | that user, or the `root` role |
+//! | a role's permissions | that role, or the `root` role |
+//! | token assignment, time-driven proposals | a node |
+//! | everything else | the `root` role |
+//!
+//! Every `match` here is exhaustive, so a new variant forces a decision.
+
+use super::{Account, Auth, AuthCommand, AuthRevision, ROOT, User};
+use crate::command::{Command, DeleteRange, Op, Put, Query, Txn};
+use crate::{Kv, KvError, LeaseId};
+
+/// The access to keys that a request needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyAccess {
+    Read,
+    Write,
+}
+
+impl Auth {
+    /// Checks that the account is an existing user or a node.
+    ///
+    /// # Errors
+    ///
+    /// [`KvError::UserEmpty`] for an anonymous account, and [`KvError::PermissionDenied`] for an unknown user.
+    pub fn check_user(&self, account: &Account) -> Result<(), KvError> {
+        match account {
+            _ if !self.enabled => Ok(()),
+            Account::Node => Ok(()),
+            Account::User { name, .. } if self.users.contains_key(name) => Ok(()),
+            Account::User { name, .. } if !name.is_empty() => Err(KvError::PermissionDenied),
+            Account::User { .. } | Account::Nobody => Err(KvError::UserEmpty),
+        }
+    }
+
+    /// Checks that the account has the `root` role. As in etcd, its auth revision is ignored: the current roles count.
+    ///
+    /// # Errors
+    ///
+    /// [`KvError::UserEmpty`], [`KvError::UserNotFound`] or [`KvError::PermissionDenied`].
+    pub fn check_root(&self, account: &Account) -> Result<(), KvError> {
+        match account {
+            _ if !self.enabled => Ok(()),
+            Account::Node => Ok(()),
+            Account::User { name, .. } if !name.is_empty() => {
+                let user = self.users.get(name).ok_or(KvError::UserNotFound)?;
+                if user.roles.contains(ROOT) { Ok(()) } else { Err(KvError::PermissionDenied) }
+            }
+            Account::User { .. } | Account::Nobody => Err(KvError::UserEmpty),
+        }
+    }
+
+    /// Checks that the account may read all keys of a range.
+    ///
+    /// # Errors
+    ///
+    /// [`KvError::UserEmpty`], [`KvError::AuthOldRevision`] or [`KvError::PermissionDenied`].
+    pub fn check_read(&self, account: &Account, key: &[u8], range_end: &[u8]) -> Result<(), KvError> {
+        self.check_keys(account, key, range_end, KeyAccess::Read)
+    }
+
+    fn check_node(&self, account: &Account) -> Result<(), KvError> {
+        if !self.enabled || *account == Account::Node { Ok(()) } else { Err(KvError::PermissionDenied) }
+    }
+
+    fn check_keys(&self, account: &Account, key: &[u8], range_end: &[u8], access: KeyAccess) -> Result<(), KvError> {
+        if !self.enabled {
+            return Ok(());
+        }
+        let Some(user) = self.resolve_user(account)? else { return Ok(()) };
+        let allowed = user.roles.contains(ROOT)
+            || match access {
+                KeyAccess::Read => user.grants.can_read(key, range_end),
+                KeyAccess::Write => user.grants.can_write(key, range_end),
+            };
+        if allowed { Ok(()) } else { Err(KvError::PermissionDenied) }
+    }
+
+    /// Looks up the user of an account; `None` for a node.
+    fn resolve_user(&self, account: &Account) -> Result<Option<&User>, KvError> {
+        match account {
+            Account::Node => Ok(None),
+            Account::Nobody | Account::User { revision: AuthRevision(0), .. } => Err(KvError::UserEmpty),
+            Account::User { revision, .. } if *revision < self.revision => Err(KvError::AuthOldRevision),
+            Account::User { name, .. } => self.users.get(name).map(Some).ok_or(KvError::PermissionDenied),
+        }
+    }
+
+    fn has_role(&self, account: &Account, role: &str) -> bool {
+        matches!(account, Account::User { name, .. } if self.users.get(name).is_some_and(|user| user.roles.contains(role)))
+    }
+}
+
+impl Kv {
+    /// The store's users and roles.
+    pub fn auth(&self) -> &Auth {
+        &self.auth
+    }
+
+    /// Rejects a command whose account lacks the required permission. Called only while auth is enabled.
+    pub(crate) fn authorise(&self, account: &Account, command: &Command) -> Result<(), KvError> {
+        let auth = &self.auth;
+        match command {
+            Command::Put(put) => self.authorise_put(account, put),
+            Command::DeleteRange(delete) => self.authorise_delete(account, delete),
+            Command::Txn(txn) => self.authorise_txn(account, txn),
+            Command::LeaseGrant { .. } => auth.check_user(account),
+            Command::LeaseRevoke { id } => {
+                auth.check_user(account)?;
+                self.authorise_lease(account, *id, KeyAccess::Write)
+            }
+            Command::LeaseRenew { ids } => {
+                auth.check_user(account)?;
+                ids.iter().try_for_each(|id| self.authorise_lease(account, *id, KeyAccess::Write))
+            }
+            Command::LeaseExpire { .. } | Command::LeaseGrace { .. } => auth.check_node(account),
+            Command::Auth(AuthCommand::Authenticate { .. }) => auth.check_node(account),
+            Command::Compact { .. }
+            | Command::AlarmArm { .. }
+            | Command::AlarmDisarm { .. }
+            | Command::SetQuota { .. }
+            | Command::Forget
+            | Command::Auth(_) => auth.check_root(account),
+            Command::Read(query) => self.authorise_query(account, query),
+            Command::As { .. } => Err(KvError::Malformed),
+        }
+    }
+
+    /// Rejects a query whose account lacks the required permission. Called only while auth is enabled.
+    pub(crate) fn authorise_query(&self, account: &Account, query: &Query) -> Result<(), KvError> {
+        let auth = &self.auth;
+        match query {
+            Query::Range(range) => auth.check_read(account, &range.key, &range.range_end),
+            Query::Txn(txn) => self.authorise_txn(account, txn),
+            Query::LeaseTimeToLive { id, keys, .. } => {
+                auth.check_user(account)?;
+                if *keys { self.authorise_lease(account, *id, KeyAccess::Read) } else { Ok(()) }
+            }
+            Query::Leases => {
+                auth.check_user(account)?;
+                self.leases.by_id.keys().try_for_each(|id| self.authorise_lease(account, *id, KeyAccess::Read))
+            }
+            // etcd's clients list alarms during health checks, even with certificates that name no user.
+            Query::Alarms if matches!(account, Account::User { .. }) => Ok(()),
+            Query::Alarms | Query::Status => auth.check_user(account),
+            Query::HashAt { .. } | Query::Users | Query::Roles => auth.check_root(account),
+            Query::User { name } => match auth.check_root(account) {
+                Err(_) if matches!(account, Account::User { name: own_name, .. } if own_name == name) => Ok(()),
+                result => result,
+            },
+            Query::Role { name } => match auth.check_root(account) {
+                Err(_) if auth.has_role(account, name) => Ok(()),
+                result => result,
+            },
+            Query::AuthStatus => Ok(()),
+            Query::As { .. } => Err(KvError::Malformed),
+        }
+    }
+
+    fn authorise_put(&self, account: &Account, put: &Put) -> Result<(), KvError> {
+        self.auth.check_keys(account, &put.key, &[], KeyAccess::Write)?;
+        // A user who may not revoke a lease may not attach a key to it either: other users could keep the key alive, or delete it with the
+        // lease.
+        self.authorise_lease(account, put.lease, KeyAccess::Write)?;
+        if put.prev_kv { self.auth.check_read(account, &put.key, &[]) } else { Ok(()) }
+    }
+
+    fn authorise_delete(&self, account: &Account, delete: &DeleteRange) -> Result<(), KvError> {
+        self.auth.check_keys(account, &delete.key, &delete.range_end, KeyAccess::Write)?;
+        if delete.prev_kv { self.auth.check_read(account, &delete.key, &delete.range_end) } else { Ok(()) }
+    }
+
+    /// Checks both branches, because the one taken reveals something about the compared keys.
+    fn authorise_txn(&self, account: &Account, txn: &Txn) -> Result<(), KvError> {
+        txn.compare.iter().try_for_each(|compare| self.auth.check_read(account, &compare.key, &compare.range_end))?;
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
+            Op::Range(range) => self.auth.check_read(account, &range.key, &range.range_end),
+            Op::Put(put) => self.authorise_put(account, put),
+            Op::DeleteRange(delete) => self.authorise_delete(account, delete),
+            Op::Txn(inner) => self.authorise_txn(account, inner),
+        })
+    }
+
+    /// Checks every key of a lease, unless the account has the `root` role. A missing lease has no keys.
+    fn authorise_lease(&self, account: &Account, id: LeaseId, access: KeyAccess) -> Result<(), KvError> {
+        let Some(lease) = self.leases.by_id.get(&id) else { return Ok(()) };
+        if self.auth.check_root(account).is_ok() {
+            return Ok(());
+        }
+        lease.keys().try_for_each(|key| self.auth.check_keys(account, key, &[], access))
+    }
+}

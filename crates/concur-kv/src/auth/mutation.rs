@@ -1,0 +1,214 @@
+//! Mutations of users and roles. They are rejected for the same reasons as in etcd, checked in the same order.
+
+use super::grants::{Grants, is_valid_range};
+use super::stored_state::EntryId;
+use super::{ASSIGNED_TOKENS_MAX, AssignedToken, Auth, AuthCommand, AuthRevision, Permission, ROOT, Role, User};
+use crate::KvError;
+use bytes::Bytes;
+
+impl Auth {
+    /// Applies an auth command. A rejected command changes nothing.
+    pub(crate) fn execute(&mut self, command: &AuthCommand) -> Result<(), KvError> {
+        match command {
+            AuthCommand::Enable => self.enable(),
+            AuthCommand::Disable => {
+                self.disable();
+                Ok(())
+            }
+            AuthCommand::Authenticate { user, token, revision } => self.authenticate(user, token, *revision),
+            AuthCommand::UserAdd { name, password, no_password } => self.add_user(name, password, *no_password),
+            AuthCommand::UserDelete { name } => self.delete_user(name),
+            AuthCommand::UserChangePassword { name, password } => self.change_password(name, password),
+            AuthCommand::UserGrantRole { name, role } => self.grant_role(name, role),
+            AuthCommand::UserRevokeRole { name, role } => self.revoke_role(name, role),
+            AuthCommand::RoleAdd { name } => self.add_role(name),
+            AuthCommand::RoleDelete { name } => self.delete_role(name),
+            AuthCommand::RoleGrantPermission { name, permission } => self.grant_permission(name, permission.as_ref()),
+            AuthCommand::RoleRevokePermission { name, key, range_end } => self.revoke_permission(name, key, range_end),
+        }
+    }
+
+    fn enable(&mut self) -> Result<(), KvError> {
+        if self.enabled {
+            return Ok(());
+        }
+        let root = self.users.get(ROOT).ok_or(KvError::RootUserNotExist)?;
+        if !root.roles.contains(ROOT) {
+            return Err(KvError::RootRoleNotExist);
+        }
+        self.enabled = true;
+        self.mark_dirty(EntryId::Summary);
+        Ok(())
+    }
+
+    fn disable(&mut self) {
+        if self.enabled {
+            self.enabled = false;
+            self.bump_revision();
+            self.disabled_at = self.revision;
+        }
+    }
+
+    fn authenticate(&mut self, user: &str, token: &Bytes, revision: AuthRevision) -> Result<(), KvError> {
+        self.password_of(user)?;
+        if revision != self.revision {
+            return Err(KvError::AuthOldRevision);
+        }
+        if self.assigned.len() == ASSIGNED_TOKENS_MAX {
+            self.assigned.pop_front();
+            self.evicted_tokens += 1;
+        }
+        self.assigned.push_back(AssignedToken { token: token.clone(), user: user.to_owned(), revision });
+        self.changes += 1;
+        Ok(())
+    }
+
+    fn add_user(&mut self, name: &str, password: &Bytes, no_password: bool) -> Result<(), KvError> {
+        if name.is_empty() {
+            return Err(KvError::UserEmpty);
+        }
+        if self.users.contains_key(name) {
+            return Err(KvError::UserExists);
+        }
+        self.bump_revision();
+        let password = if no_password { Bytes::new() } else { password.clone() };
+        self.users.insert(name.to_owned(), User { password, no_password, tokens_valid_from: self.revision, ..User::default() });
+        self.mark_dirty(EntryId::User(name.to_owned()));
+        Ok(())
+    }
+
+    fn delete_user(&mut self, name: &str) -> Result<(), KvError> {
+        if self.enabled && name == ROOT {
+            return Err(KvError::InvalidAuthManagement);
+        }
+        self.users.remove(name).ok_or(KvError::UserNotFound)?;
+        self.bump_revision();
+        self.mark_dirty(EntryId::User(name.to_owned()));
+        Ok(())
+    }
+
+    fn change_password(&mut self, name: &str, password: &Bytes) -> Result<(), KvError> {
+        let next = AuthRevision(self.revision.0 + 1);
+        let user = self.users.get_mut(name).ok_or(KvError::UserNotFound)?;
+        user.password = if user.no_password { Bytes::new() } else { password.clone() };
+        user.tokens_valid_from = next;
+        self.bump_revision();
+        self.mark_dirty(EntryId::User(name.to_owned()));
+        Ok(())
+    }
+
+    fn grant_role(&mut self, name: &str, role: &str) -> Result<(), KvError> {
+        let user = self.users.get_mut(name).ok_or(KvError::UserNotFound)?;
+        if role != ROOT && !self.roles.contains_key(role) {
+            return Err(KvError::RoleNotFound);
+        }
+        if user.roles.insert(role.to_owned()) {
+            self.bump_revision();
+            self.on_roles_changed(name);
+        }
+        Ok(())
+    }
+
+    fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), KvError> {
+        if self.enabled && name == ROOT && role == ROOT {
+            return Err(KvError::InvalidAuthManagement);
+        }
+        let user = self.users.get_mut(name).ok_or(KvError::UserNotFound)?;
+        if !user.roles.remove(role) {
+            return Err(KvError::RoleNotGranted);
+        }
+        self.bump_revision();
+        self.on_roles_changed(name);
+        Ok(())
+    }
+
+    fn add_role(&mut self, name: &str) -> Result<(), KvError> {
+        if name.is_empty() {
+            return Err(KvError::RoleEmpty);
+        }
+        if self.roles.contains_key(name) {
+            return Err(KvError::RoleExists);
+        }
+        self.bump_revision();
+        self.roles.insert(name.to_owned(), Role::default());
+        self.mark_dirty(EntryId::Role(name.to_owned()));
+        Ok(())
+    }
+
+    fn delete_role(&mut self, name: &str) -> Result<(), KvError> {
+        if self.enabled && name == ROOT {
+            return Err(KvError::InvalidAuthManagement);
+        }
+        self.roles.remove(name).ok_or(KvError::RoleNotFound)?;
+        self.bump_revision();
+        self.mark_dirty(EntryId::Role(name.to_owned()));
+        for user in self.users_with_role(name) {
+            self.users.get_mut(&user).expect("the user was just listed").roles.remove(name);
+            self.on_roles_changed(&user);
+        }
+        Ok(())
+    }
+
+    fn grant_permission(&mut self, name: &str, permission: Option<&Permission>) -> Result<(), KvError> {
+        let permission = permission.ok_or(KvError::PermissionNotGiven)?;
+        if !is_valid_range(&permission.key, &permission.range_end) {
+            return Err(KvError::InvalidAuthManagement);
+        }
+        let role = self.roles.get_mut(name).ok_or(KvError::RoleNotFound)?;
+        let has_same_range = |existing: &&mut Permission| existing.key == permission.key && existing.range_end == permission.range_end;
+        match role.permissions.iter_mut().find(has_same_range) {
+            Some(existing) => existing.access = permission.access,
+            None => {
+                let index = role.permissions.partition_point(|existing| existing.key <= permission.key);
+                role.permissions.insert(index, permission.clone());
+            }
+        }
+        self.on_permissions_changed(name);
+        Ok(())
+    }
+
+    fn revoke_permission(&mut self, name: &str, key: &Bytes, range_end: &Bytes) -> Result<(), KvError> {
+        let role = self.roles.get_mut(name).ok_or(KvError::RoleNotFound)?;
+        let count_before = role.permissions.len();
+        role.permissions.retain(|existing| existing.key != key || existing.range_end != range_end);
+        if role.permissions.len() == count_before {
+            return Err(KvError::PermissionNotGranted);
+        }
+        self.on_permissions_changed(name);
+        Ok(())
+    }
+
+    fn on_permissions_changed(&mut self, role: &str) {
+        self.bump_revision();
+        self.mark_dirty(EntryId::Role(role.to_owned()));
+        for user in self.users_with_role(role) {
+            self.merge_grants(&user);
+        }
+    }
+
+    fn on_roles_changed(&mut self, user: &str) {
+        self.merge_grants(user);
+        self.mark_dirty(EntryId::User(user.to_owned()));
+    }
+
+    /// Rebuilds a user's merged permissions from their roles.
+    pub(super) fn merge_grants(&mut self, user: &str) {
+        let Some(user) = self.users.get_mut(user) else { return };
+        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+        user.grants = Grants::from_permissions(roles.flat_map(|role| &role.permissions));
+    }
+
+    fn users_with_role(&self, role: &str) -> Vec<String> {
+        self.users.iter().filter(|(_, user)| user.roles.contains(role)).map(|(name, _)| name.clone()).collect()
+    }
+
+    fn bump_revision(&mut self) {
+        self.revision.0 += 1;
+        self.mark_dirty(EntryId::Summary);
+    }
+
+    fn mark_dirty(&mut self, entry: EntryId) {
+        self.dirty.insert(entry);
+        self.changes += 1;
+    }
+}

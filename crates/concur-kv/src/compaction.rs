@@ -1,0 +1,119 @@
+//! Compaction, which discards the history below a revision.
+//!
+//! Readers see the effect at once. Memory and disk space are freed incrementally: each later command removes a few versions, so discarding
+//! millions of them causes no pause. The progress depends only on the commands, so all replicas agree on it.
+//!
+//! A version is removed if a newer version of its key is at or below the compacted revision. A tombstone is removed if it is below that
+//! revision. A tombstone *at* the compacted revision stays, because a watch that starts there must see the delete.
+
+use crate::store::Store;
+use crate::{Kv, KvError, Ordering, Record, Revision};
+
+/// How many changes the compact command itself processes.
+const INITIAL_CHANGES_MAX: usize = 4096;
+/// How many changes each later command processes.
+pub(crate) const CHANGES_PER_COMMAND: usize = 32;
+
+impl Kv {
+    pub(crate) fn compact(&mut self, revision: Revision) -> Result<Revision, KvError> {
+        if self.store.ordering == Ordering::PerKey {
+            return Err(KvError::OrderedPerKey);
+        }
+        if revision <= self.store.compacted {
+            return Err(KvError::Compacted);
+        }
+        if revision > self.store.revision {
+            return Err(KvError::FutureRevision);
+        }
+        self.store.compact(revision);
+        self.store.remove_compacted(INITIAL_CHANGES_MAX);
+        self.meta_dirty = true;
+        Ok(self.store.revision)
+    }
+
+    /// Advances a pending compaction by up to `changes_max` changes.
+    pub(crate) fn continue_compaction(&mut self, changes_max: usize) {
+        if self.store.compaction_cursor.is_some() {
+            self.store.remove_compacted(changes_max);
+            self.meta_dirty = true;
+        }
+    }
+
+    /// Purges the tombstones of a store with per-key ordering. This conflicts with every other command. A key created later starts above
+    /// every purged revision, so no revision of a key ever repeats.
+    pub(crate) fn purge_tombstones(&mut self) -> Result<Revision, KvError> {
+        if self.store.ordering == Ordering::Total {
+            return Err(KvError::OrderedTotally);
+        }
+        let deleted = self.store.keys.iter().filter(|(_, versions)| versions.latest.is_delete());
+        let tombstone: Vec<_> = deleted.map(|(key, versions)| (key.to_vec(), versions.latest)).collect();
+        for (key, version) in tombstone {
+            self.store.keys.remove(&key);
+            self.store.revision_floor = self.store.revision_floor.max(version.revision);
+            self.store.discard(&key, &version);
+        }
+        self.meta_dirty = true;
+        Ok(self.store.revision)
+    }
+}
+
+impl Store {
+    fn compact(&mut self, revision: Revision) {
+        let first = self.first_revision();
+        self.compacted = revision;
+        // An unfinished compaction resumes at the revision that it had reached.
+        self.compaction_cursor = Some((first, 0)).filter(|_| first <= revision);
+    }
+
+    /// Processes up to `changes_max` changes at or below the compacted revision and removes the versions that they superseded. Log entries
+    /// below the compacted revision are removed too.
+    pub(crate) fn remove_compacted(&mut self, changes_max: usize) {
+        for _ in 0..changes_max {
+            let Some((revision, sub)) = self.compaction_cursor else { return };
+            if revision < self.log_start && self.read_log.is_empty() {
+                self.read_log = match self.outlines.first_key_value() {
+                    Some((&first, outline)) if first == revision => [outline.clone()].into(),
+                    later => self.read_log(revision, later.map_or(self.log_start, |(&first, _)| first)),
+                };
+            }
+            let records = self.read_log.front().or(self.log.front()).map_or(&[][..], |changes| changes.records());
+            // A second compaction restarts this revision. Versions that the first one removed are absent after a restart, so they must not
+            // count towards `changes_max` without a restart either.
+            let start = records.partition_point(|record| record.version_id().1 < sub);
+            if let Some(record) = records[start..].iter().find(|record| self.find_version(record).is_some()).cloned() {
+                self.compaction_cursor = Some((revision, record.version_id().1 + 1));
+                self.remove_superseded(&record);
+            } else if revision < self.compacted {
+                self.outlines.remove(&revision);
+                if self.read_log.pop_front().is_none() {
+                    self.log.pop_front();
+                    self.log_start = revision.next();
+                }
+                self.compaction_cursor = Some((revision.next(), 0));
+            } else {
+                self.compaction_cursor = None;
+                self.read_log.clear();
+            }
+        }
+    }
+
+    fn remove_superseded(&mut self, record: &Record) {
+        let (revision, sub) = record.version_id();
+        let is_below_compacted = revision < self.compacted;
+        let bound = (revision, if is_below_compacted { sub } else { 0 });
+        let key = record.key();
+        while let Some(replaced) = self.keys.get_mut(key).and_then(|versions| versions.pop_before(bound)) {
+            self.discard(key, &replaced);
+        }
+        if is_below_compacted && record.is_delete() {
+            let tombstone = match self.keys.get_mut(key).and_then(|versions| versions.pop_before((revision, sub + 1))) {
+                Some(version) => Some(version),
+                None => self.keys.remove(key).map(|versions| versions.latest),
+            };
+            if let Some(tombstone) = tombstone {
+                assert_eq!(tombstone.id(), (revision, sub), "the tombstone is the oldest version left");
+                self.discard(key, &tombstone);
+            }
+        }
+    }
+}

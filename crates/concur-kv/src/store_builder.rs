@@ -1,0 +1,212 @@
+//! `StoreBuilder` builds a store incrementally from its state entries, so that little work is left after the last one.
+//!
+//! With total ordering, the leases and the summary sort before the versions, and the versions sort by revision. Each record is checked,
+//! hashed and indexed in place. The caller then chooses how many of the latest records to cache in memory.
+
+use crate::auth::AUTH_PREFIX;
+use crate::index::Version;
+use crate::lease::LeaseTerms;
+use crate::outline::OutlineBuilder;
+use crate::record::RecordView;
+use crate::state_key::{KEY_PREFIX, RECORD_PREFIX, parse_version_id};
+use crate::store::RevisionRecords;
+use crate::stored_state::{LEASE_PREFIX, META_FORMAT, META_KEY, Meta, decode_lease_id};
+use crate::{Config, Kv, LeaseId, Ordering, Record, Revision};
+use bytes::Bytes;
+use concur_core::{Corrupt, Wire};
+
+/// A partially loaded store.
+#[derive(Debug)]
+pub(crate) struct StoreBuilder {
+    pub(crate) kv: Kv,
+    /// The most recent boundary.
+    pub(crate) boundary: Boundary,
+    pub(crate) outline_builder: OutlineBuilder,
+    meta: Option<Meta>,
+    /// The previous entry's key; initially empty.
+    previous_key: Vec<u8>,
+    /// The cached records of the revision that is not yet in the log.
+    open_records: Vec<Record>,
+    /// Whether any version has a lease.
+    has_leased_keys: bool,
+}
+
+/// A point at which the record cache may start: the first record of a revision, or any record with per-key ordering.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Boundary {
+    pub(crate) revision: Revision,
+    pub(crate) serial: u64,
+}
+
+impl StoreBuilder {
+    pub(crate) fn new(config: Config) -> Self {
+        let (boundary, outline_builder) = Default::default();
+        Self {
+            kv: Kv::new(config),
+            boundary,
+            outline_builder,
+            meta: None,
+            previous_key: Vec::new(),
+            open_records: Vec::new(),
+            has_leased_keys: false,
+        }
+    }
+
+    /// Adds the next entry. Returns its serial number if it is a record.
+    pub(crate) fn add_entry(&mut self, key: &[u8], value: &[u8]) -> Result<Option<u64>, Corrupt> {
+        if !self.previous_key.is_empty() && *self.previous_key >= *key {
+            return Err(Corrupt::new("stored state: keys out of order"));
+        }
+        key.clone_into(&mut self.previous_key);
+        let copy = Bytes::copy_from_slice;
+        match key.split_first() {
+            Some((&KEY_PREFIX | &RECORD_PREFIX, _)) => return self.load_record(key, value).map(Some),
+            Some((&LEASE_PREFIX, id)) => self.kv.leases.insert(decode_lease_id(id)?, LeaseTerms::from_bytes(&copy(value))?),
+            Some((&AUTH_PREFIX, _)) => self.kv.auth.load_entry(&copy(key), &copy(value))?,
+            Some((&META_KEY, [])) => self.load_summary(Meta::from_bytes(&copy(value))?)?,
+            _ => return Err(Corrupt::new("stored state: unknown key prefix")),
+        }
+        Ok(None)
+    }
+
+    fn load_summary(&mut self, meta: Meta) -> Result<(), Corrupt> {
+        let Kv { config, store, leases, alarms, .. } = &mut self.kv;
+        if meta.format != META_FORMAT || meta.ordering != config.ordering {
+            return Err(Corrupt::new("stored state: its format or ordering does not match this store"));
+        }
+        meta.check_revisions()?;
+        let is_cursor_valid = meta.cursor.is_none_or(|(at, _)| at > Revision::EMPTY && at <= meta.compacted);
+        if meta.compacted > meta.revision || !is_cursor_valid {
+            return Err(Corrupt::new("stored state: the compacted revision or the compaction cursor is out of range"));
+        }
+        config.quota_bytes = meta.quota_bytes;
+        config.txn_ops_max = usize::try_from(meta.txn_ops_max).unwrap_or(usize::MAX);
+        alarms.clone_from(&meta.alarms);
+        (leases.paused_ms, leases.group_time_ms, leases.raised_allowance_ms) = (meta.paused_ms, meta.group_time_ms, meta.allowance_ms);
+        (store.revision, store.compacted, store.compaction_cursor, store.revision_floor) =
+            (meta.revision, meta.compacted, meta.cursor, meta.floor);
+        store.log_start = store.first_revision();
+        self.meta = Some(meta);
+        Ok(())
+    }
+
+    fn load_record(&mut self, key: &[u8], record: &[u8]) -> Result<u64, Corrupt> {
+        let (view, version) = self.check_record(key, record)?;
+        let store = &mut self.kv.store;
+        if store.ordering == Ordering::Total && view.revision >= store.first_revision() {
+            self.outline_builder.add(view.revision, &record[..record.len() - view.value.len()], record.len());
+        }
+        let previous = store.keys.write(view.key, true, |_| version);
+        self.count_version(&version, previous.is_some_and(|previous| !previous.is_delete()));
+        Ok(version.serial)
+    }
+
+    /// Validates and hashes the next record, and assigns its serial number.
+    #[inline]
+    pub(crate) fn check_record<'a>(&mut self, key: &[u8], record: &'a [u8]) -> Result<(RecordView<'a>, Version), Corrupt> {
+        let (view, ordering) = (RecordView::decode(record)?, self.kv.store.ordering);
+        let key_matches = match ordering {
+            Ordering::PerKey => key[0] == KEY_PREFIX && key[1..] == *view.key,
+            Ordering::Total => parse_version_id(key) == Some((view.revision, view.sub)),
+        };
+        if !key_matches {
+            return Err(Corrupt::new("stored state: a record does not match its key"));
+        }
+        Ok((view, Version::from_record(record, &view, self.assign_serial(view.revision)?)))
+    }
+
+    /// Assigns a serial number to the next record, which belongs to `revision`.
+    #[inline]
+    pub(crate) fn assign_serial(&mut self, revision: Revision) -> Result<u64, Corrupt> {
+        let serial = self.kv.store.values.allocate_serial();
+        if self.kv.store.ordering == Ordering::PerKey {
+            self.boundary.serial = serial;
+        } else if revision != self.boundary.revision {
+            if self.meta.as_ref().is_none_or(|meta| revision > meta.revision) {
+                return Err(Corrupt::new("stored state: a record is above the store's revision"));
+            }
+            self.check_gap(revision)?;
+            self.boundary = Boundary { revision, serial };
+        }
+        Ok(serial)
+    }
+
+    /// Checks that the revisions between the last record's and `end` may legitimately have no records.
+    fn check_gap(&self, end: Revision) -> Result<(), Corrupt> {
+        let store = &self.kv.store;
+        for revision in (self.boundary.revision.next().max(store.first_revision()).0..end.0).map(Revision) {
+            // The revision at the compaction cursor may have lost all its records. The compacted revision may be empty in an imported
+            // store: some sources do not keep a tombstone there, and a bumped revision has no changes.
+            let is_partly_compacted = store.compaction_cursor.is_some_and(|(at, sub)| at == revision && sub > 0);
+            if !is_partly_compacted && revision != store.compacted {
+                return Err(Corrupt::new(format!("stored state: no record at revision {revision}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds an indexed version to the store's digest and counters. `existed` is whether its key was live before.
+    pub(crate) fn count_version(&mut self, version: &Version, existed: bool) {
+        let store = &mut self.kv.store;
+        store.digest = store.digest.wrapping_add(version.hash);
+        store.used_bytes += version.size_bytes();
+        store.live += u64::from(!version.is_delete());
+        store.live -= u64::from(existed);
+        self.has_leased_keys |= version.lease != LeaseId::NONE;
+    }
+
+    /// Leaves earlier revisions to the stored state. All later records must then be passed to [`cache_record`](Self::cache_record).
+    pub(crate) fn cache_from(&mut self, revision: Revision) {
+        self.kv.store.log_start = self.kv.store.first_revision().max(revision);
+    }
+
+    /// Copies the next record into the cache. It must already be checked and indexed.
+    pub(crate) fn cache_record(&mut self, serial: u64, record: &[u8]) {
+        let record = Record::from_checked(record);
+        if self.kv.store.ordering == Ordering::Total && record.revision() >= self.kv.store.log_start {
+            self.fill_log_before(record.revision());
+            self.open_records.push(record.clone());
+        }
+        self.kv.store.values.insert_cached(serial, record);
+    }
+
+    /// Appends the revisions before `end` to the log. All their records must be cached.
+    fn fill_log_before(&mut self, end: Revision) {
+        let store = &mut self.kv.store;
+        for _ in store.log_start.0 + store.log.len() as i64..end.0 {
+            store.log.push_back(RevisionRecords::new(&self.open_records));
+            self.open_records.clear();
+        }
+    }
+
+    /// Returns the store after the last entry.
+    pub(crate) fn finish(mut self) -> Result<Kv, Corrupt> {
+        let Some(meta) = &self.meta else {
+            return if self.previous_key.is_empty() { Ok(self.kv) } else { Err(Corrupt::new("stored state: the summary is missing")) };
+        };
+        if meta.ordering == Ordering::Total {
+            self.check_gap(meta.revision.next())?;
+            self.fill_log_before(meta.revision.next());
+        }
+        let Kv { store, leases, meta_dirty, .. } = &mut self.kv;
+        store.outlines = self.outline_builder.finish(store.log_start);
+        let keys = self.has_leased_keys.then(|| store.range(&[], &[0], None)).into_iter().flatten();
+        for (key, version) in keys.filter(|(_, version)| version.lease != LeaseId::NONE) {
+            if !leases.exists(version.lease) {
+                return Err(Corrupt::new("stored state: a key is attached to a missing lease"));
+            }
+            leases.attach(key, LeaseId::NONE, version.lease);
+        }
+        leases.dirty.clear();
+        *meta_dirty = false;
+        Ok(self.kv)
+    }
+}
+
+impl Kv {
+    /// Replaces the state with a loaded one.
+    pub(crate) fn replace(&mut self, mut loaded: Self) {
+        loaded.auth.inherit_counters(&self.auth);
+        *self = loaded;
+    }
+}

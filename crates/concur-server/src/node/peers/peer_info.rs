@@ -1,0 +1,165 @@
+//! The information that nodes have about one another, independent of the transport.
+
+use bytes::Bytes;
+use concur_core::{GroupId, Health, wire_struct};
+use concur_peers::{Configuration, DiskReport, Member, StaleDisk};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The maximum number of peer messages queued for the driver. Further messages wait in the sockets.
+pub(crate) const INBOX_MAX: usize = 256;
+
+/// The identity that this node presents to its peers.
+#[derive(Debug, Clone)]
+pub(crate) struct LocalIdentity {
+    /// The cluster id.
+    pub(crate) cluster: u64,
+    /// Distinguishes clusters that have the same members.
+    pub(crate) token: String,
+    /// The member name.
+    pub(crate) name: String,
+    /// The node id.
+    pub(crate) node: u64,
+    /// Identifies this run and its disk.
+    pub(crate) start: DiskReport,
+    /// The client URLs.
+    pub(crate) client_urls: Vec<String>,
+    /// The configured peer address.
+    pub(crate) peer: String,
+    /// The highest feature level that this binary supports.
+    pub(crate) level: u32,
+    /// The name that the node was started with, if the member list has a different one; otherwise empty.
+    pub(crate) started_as: String,
+}
+
+impl LocalIdentity {
+    pub(crate) fn attributes(&self) -> Attributes {
+        Attributes { name: self.started_as.clone(), client_urls: self.client_urls.clone(), uids: Vec::new() }
+    }
+}
+
+/// The attributes that a member advertises. They are not stored in any configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Attributes {
+    /// The name that the member was started with, if the member list has a different one.
+    pub(crate) name: String,
+    pub(crate) client_urls: Vec<String>,
+    /// The member's [`uid`](Member::uid) in each of its groups; empty if not reported.
+    pub(crate) uids: Vec<u64>,
+}
+
+wire_struct!(Attributes { name, client_urls, uids });
+
+impl Attributes {
+    /// Whether these attributes belong to `member`, and not to an earlier member with the same name.
+    pub(crate) fn belongs_to(&self, member: &Member) -> bool {
+        member.uid == 0 || self.uids.is_empty() || self.uids.contains(&member.uid)
+    }
+}
+
+/// A peer, as listed in the groups' configurations.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Peer {
+    /// The node id.
+    pub(crate) node: u64,
+    /// The member name.
+    pub(crate) name: String,
+    /// The peer address: `host:port`, prefixed with `https://` for TLS.
+    pub(crate) address: String,
+    /// The other addresses that its groups list for it.
+    pub(crate) fallbacks: Vec<String>,
+    /// Whether the peer votes in any group, in which case it must keep the disk with which it voted.
+    pub(crate) votes: bool,
+    /// The incarnation of that disk, if a configuration names it; else 0.
+    pub(crate) incarnation: u64,
+}
+
+impl Peer {
+    pub(crate) fn new(node: u64, name: &str, address: &str) -> Self {
+        Self { node, name: name.to_owned(), address: address.to_owned(), fallbacks: Vec::new(), votes: false, incarnation: 0 }
+    }
+
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> + Clone {
+        std::iter::once(&self.address).chain(&self.fallbacks)
+    }
+
+    pub(crate) fn add_fallback(&mut self, address: &str) {
+        if !address.is_empty() && self.addresses().all(|known| known != address) {
+            self.fallbacks.push(address.to_owned());
+        }
+    }
+}
+
+/// A group, as it is reported to a joining node.
+#[derive(Debug, Clone)]
+pub(crate) struct GroupListing {
+    pub(crate) id: GroupId,
+    pub(crate) namespace: String,
+    pub(crate) per_key: bool,
+    pub(crate) configuration: Arc<Configuration>,
+    /// This node considers itself a founder, but has not participated yet.
+    pub(crate) is_unused_founder: bool,
+}
+
+/// An event from a peer.
+#[derive(Debug)]
+pub(crate) enum PeerEvent {
+    /// Envelopes, in the order they were sent.
+    Frames(u64, Vec<Bytes>),
+    /// A hint about a connection.
+    Health(u64, Health),
+    /// A node of this cluster that no known configuration lists has connected and gave this address. It may know a later configuration.
+    UnknownPeer(String),
+    /// A member replied with the configurations that it knows.
+    MembershipReport(MembershipReport),
+    /// A peer identified itself, on an incoming or outgoing connection.
+    Hello(u64, PeerInfo),
+    /// A member's attributes: from its hello, from another member, or from this node's data directory.
+    Attributes(u64, Attributes),
+}
+
+/// The information from a peer's hello.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PeerInfo {
+    /// The highest feature level that the peer supports.
+    pub(crate) level: u32,
+    /// The cluster id in the peer's configuration, or 0.
+    pub(crate) cluster_id: u64,
+}
+
+/// The peers' verdicts on this node and its disk.
+#[derive(Debug, Default)]
+pub(crate) struct PeerVerdicts {
+    /// A peer detected that the disk is a stale copy.
+    pub(crate) stale_disk: Option<String>,
+    /// The peers that reject the disk for another reason, with their messages.
+    pub(crate) rejections: BTreeMap<u64, String>,
+    /// A peer reported that this node was removed.
+    pub(crate) removed: bool,
+}
+
+impl PeerVerdicts {
+    /// A node stops sending once it learns that its disk is a stale copy.
+    pub(crate) fn must_isolate(&self) -> bool {
+        self.stale_disk.is_some()
+    }
+}
+
+pub(crate) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn stale_disk_message(name: &str, reason: StaleDisk) -> String {
+    format!(
+        "{name} {reason}: an old copy of its data directory was restored, which lacks its latest votes. Stop it and restore the newest data \
+        directory, or empty it and rebuild it with `concur member replace {name}`. If that leaves no quorum, as when all \
+        volumes were restored from snapshots, stop all members and run `concur recover` on the one with the newest copy"
+    )
+}
+
+/// The configurations that a cluster member reported.
+#[derive(Debug)]
+pub(crate) struct MembershipReport {
+    pub(crate) cluster: u64,
+    pub(crate) configurations: Vec<(GroupId, Configuration)>,
+}

@@ -1,0 +1,109 @@
+//! `RequestMemoryBudget` bounds the memory that partially received requests hold.
+//!
+//! The first [`FREE_BYTES`] of a request are exempt. Further bytes count against a budget that all connections share, and must arrive
+//! within a timeout, so neither many large requests nor stalled ones can exhaust memory. A request releases its share once it has been
+//! read.
+
+use super::limits::ServeLimits;
+use bytes::Bytes;
+use hyper::body::{Body, Frame, SizeHint};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Sleep;
+use tonic::Status;
+
+/// The bytes of each request that do not count against the budget.
+pub(super) const FREE_BYTES: usize = 64 << 10;
+/// The granularity of the budget.
+const UNIT_BYTES: usize = 1 << 10;
+
+/// A memory budget for partially received requests. Clones share it.
+#[derive(Debug, Clone)]
+pub struct RequestMemoryBudget {
+    units: Arc<Semaphore>,
+    time_max: Duration,
+}
+
+impl Default for RequestMemoryBudget {
+    fn default() -> Self {
+        Self::new(&ServeLimits::default())
+    }
+}
+
+impl RequestMemoryBudget {
+    /// Creates a budget from [`ServeLimits::unread_bytes_max`].
+    pub fn new(limits: &ServeLimits) -> Self {
+        let units = (limits.unread_bytes_max / UNIT_BYTES).min(Semaphore::MAX_PERMITS);
+        Self { units: Arc::new(Semaphore::new(units)), time_max: limits.body_time_max }
+    }
+
+    /// Wraps a request body so that it counts against the budget.
+    pub fn wrap_body(&self, body: tonic::body::Body) -> BudgetedBody {
+        BudgetedBody { body, budget: self.clone(), received_bytes: 0, permit: None, timeout: None }
+    }
+}
+
+/// A body whose bytes count against the budget as they arrive.
+#[derive(Debug)]
+pub struct BudgetedBody {
+    body: tonic::body::Body,
+    budget: RequestMemoryBudget,
+    received_bytes: usize,
+    permit: Option<OwnedSemaphorePermit>,
+    timeout: Option<Pin<Box<Sleep>>>,
+}
+
+impl BudgetedBody {
+    /// Charges the received bytes to the budget.
+    fn charge(&mut self) -> Result<(), Status> {
+        let needed = self.received_bytes.saturating_sub(FREE_BYTES).div_ceil(UNIT_BYTES);
+        let acquired = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        if needed <= acquired {
+            return Ok(());
+        }
+        let units = u32::try_from(needed - acquired).unwrap_or(u32::MAX);
+        let extra = self.budget.units.clone().try_acquire_many_owned(units);
+        let extra = extra.map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+        match &mut self.permit {
+            Some(held) => held.merge(extra),
+            None => self.permit = Some(extra),
+        }
+        Ok(())
+    }
+}
+
+impl Body for BudgetedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        match Pin::new(&mut this.body).poll_frame(cx) {
+            Poll::Ready(Some(Ok(frame))) => {
+                this.received_bytes += frame.data_ref().map_or(0, Bytes::len);
+                Poll::Ready(Some(this.charge().map(|()| frame)))
+            }
+            Poll::Ready(ended) => Poll::Ready(ended),
+            Poll::Pending if this.received_bytes <= FREE_BYTES => Poll::Pending,
+            Poll::Pending => {
+                let time_max = this.budget.time_max;
+                let timeout = this.timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(time_max)));
+                timeout
+                    .as_mut()
+                    .poll(cx)
+                    .map(|()| Some(Err(Status::deadline_exceeded("timed out waiting for the rest of the request body"))))
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,93 @@
+//! `WriteCoalescer` combines the HTTP/2 output of one poll into a single write.
+//!
+//! The `h2` crate flushes after every sizeable DATA frame, which costs a system call and a TCP segment per response. Here its flushes are
+//! no-ops, and the connection's task calls [`WriteCoalescer::poll_send`] before it yields. If the client does not read, at most
+//! [`BUFFER_BYTES_MAX`] are buffered, and further writes wait.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// A connection that `h2` reads and writes through a shared reference. Only one task uses it; the mutex just makes that task `Send`.
+pub(super) struct WriteCoalescer<S>(Mutex<State<S>>);
+
+struct State<S> {
+    stream: S,
+    buffer: BytesMut,
+    last_read: Instant,
+}
+
+impl<S: AsyncWrite + Unpin> WriteCoalescer<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self(Mutex::new(State { stream, buffer: BytesMut::new(), last_read: Instant::now() }))
+    }
+
+    /// Writes and flushes the buffered bytes.
+    pub(super) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut state = self.state();
+        ready!(state.poll_drain(cx))?;
+        // Free the buffer, so that an idle connection uses no memory for it.
+        state.buffer = BytesMut::new();
+        Pin::new(&mut state.stream).poll_flush(cx)
+    }
+
+    /// The time since the last read from the client.
+    pub(super) fn idle_time(&self) -> Duration {
+        self.state().last_read.elapsed()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> State<S> {
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.buffer.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.buffer.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for &WriteCoalescer<S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let mut state = self.state();
+        ready!(Pin::new(&mut state.stream).poll_read(cx, into))?;
+        state.last_read = Instant::now();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for &WriteCoalescer<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let mut state = self.state();
+        if state.buffer.len() + bytes.len() > BUFFER_BYTES_MAX {
+            ready!(state.poll_drain(cx))?;
+        }
+        if bytes.len() > BUFFER_BYTES_MAX {
+            return Pin::new(&mut state.stream).poll_write(cx, bytes);
+        }
+        state.buffer.extend_from_slice(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_send(cx))?;
+        Pin::new(&mut self.state().stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,182 @@
+//! Checks liveness: once all faults are healed, every client finishes within a bounded number of election timeouts, and all replicas
+//! converge.
+
+use crate::checkers::ledger::Violation;
+use crate::nodes::CHECKPOINT_STEP_BYTES;
+use crate::world::World;
+use crate::world::events::Event;
+use crate::world::local_group::RunningReplica;
+use crate::world::node::QUIET_CHECKPOINTS;
+use concur_peers::Role;
+use concur_store::log::BLOCK_BYTES;
+use std::time::Duration;
+
+/// The election timeouts within which clients must make progress and replicas must converge, once all faults are healed.
+const ELECTIONS_MAX: u32 = 40;
+
+impl World<'_> {
+    /// Runs the periodic checks on every node and client, and ends the run when all have finished.
+    pub(crate) fn run_periodic_checks(&mut self) -> Result<(), Violation> {
+        for node in 0..self.nodes.len() {
+            self.check_node(node)?;
+        }
+        (0..self.groups.len()).try_for_each(|group| self.check_leader_stability(group))?;
+        self.schedule_after(self.schedule.tuning.election / 2, Event::PeriodicCheck);
+        if !self.healed {
+            return Ok(());
+        }
+        (0..self.groups.len())
+            .try_for_each(|group| self.check_client_progress(group).map_err(|violation| self.tag_group(group, violation)))?;
+        if self.groups.iter().flat_map(|group| &group.clients).any(|client| !client.is_done()) {
+            return Ok(());
+        }
+        let finished = *self.finished_at.get_or_insert(self.now);
+        let lagging = (0..self.groups.len()).find(|&group| !self.has_converged(group));
+        let Some(group) = lagging else {
+            if !self.check_preferred_leaders()? {
+                return Ok(());
+            }
+            self.done = true;
+            self.check_log_sizes()?;
+            let mut groups = 0..self.groups.len();
+            return groups.try_for_each(|group| {
+                let result = self.drain_watcher(group).and_then(|()| self.compare_states(group));
+                result.map_err(|violation| self.tag_group(group, violation))
+            });
+        };
+        self.converged_since = None;
+        // A member that the last change added also gets the full timeout.
+        let changed_at = self.groups.iter().map(|group| group.operator.changed_at).max().unwrap_or_default();
+        if self.now.since(finished.max(changed_at)) > self.liveness_timeout() {
+            return Err(self.tag_group(group, Violation::new("convergence", self.describe_lagging_replicas(group))));
+        }
+        Ok(())
+    }
+
+    fn check_client_progress(&self, group: usize) -> Result<(), Violation> {
+        for client in &self.groups[group].clients {
+            if let Some((since, what)) = client.stalled_since()
+                && self.now.since(since) > self.liveness_timeout()
+            {
+                let waited = self.now.since(since);
+                let message = format!("client c{} made no progress for {waited:?}: {what};{}", client.index, self.describe_replicas(group));
+                return Err(Violation::new("liveness", message));
+            }
+        }
+        Ok(())
+    }
+
+    fn has_converged(&self, group: usize) -> bool {
+        (0..self.nodes.len()).all(|node| self.lag_reason(group, node).is_none()) && self.is_operator_idle(group)
+    }
+
+    /// Why a member of the latest configuration has not converged yet.
+    fn lag_reason(&self, group: usize, index: usize) -> Option<&'static str> {
+        let node = &self.nodes[index];
+        let latest = self.groups[group].roster.latest();
+        let member = latest.member(node.groups[group].id?)?;
+        if !self.schedule.operated && node.damaged {
+            return None;
+        }
+        let Some(running) = node.running(group) else { return Some("is down") };
+        let status = running.replica.status();
+        let expected_role = match member.role {
+            Role::Promised { .. } => return Some("is still waiting for its promotion"),
+            role => role.name(),
+        };
+        let lags = [
+            (node.is_compromised_in(group) && self.schedule.operated, "was not rebuilt"),
+            (status.configuration.epoch != latest.epoch, "is in an earlier epoch"),
+            (status.role != expected_role, "does not have its configured role"),
+            (!self.groups[group].ledger.is_caught_up(running.replica.machine().chains()), "has not applied every command"),
+        ];
+        lags.into_iter().find(|(lags, _)| *lags).map(|(_, what)| what)
+    }
+
+    /// Describes the state of every machine of the group in one line.
+    fn describe_replicas(&self, group: usize) -> String {
+        let latest = self.groups[group].roster.latest();
+        let mut text = format!(" the latest epoch is {} ({});", latest.epoch.0, latest.strategy);
+        for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.groups[group].id.is_some()) {
+            text += &match node.running(group) {
+                None => format!(" r{index} is down;"),
+                Some(running) => {
+                    let status = running.replica.status();
+                    let (role, protocol) = (status.role, &status.protocol);
+                    let protocol_state = format!("{} at {}", protocol.role, protocol.ballot);
+                    let follows = status.follows.map_or(String::new(), |id| format!(" following {id}"));
+                    let pending_change = status.change.map_or(String::new(), |what| format!(", {what}"));
+                    format!(
+                        " r{index} as {:?}: {role} {protocol_state} in {:?} of {:?}{follows}{pending_change};",
+                        node.groups[group].id,
+                        status.executed,
+                        status.configuration.voters()
+                    )
+                }
+            };
+        }
+        text
+    }
+
+    fn describe_lagging_replicas(&self, group: usize) -> String {
+        let latest = self.groups[group].roster.latest();
+        let mut text = format!("replicas have not converged in epoch {} ({}):", latest.epoch.0, latest.strategy);
+        for (index, what) in (0..self.nodes.len()).filter_map(|index| Some((index, self.lag_reason(group, index)?))) {
+            text += &format!(" r{index} {what}");
+            if let Some(running) = self.nodes[index].running(group) {
+                text += &format!(" ({:?})", running.replica.status());
+            }
+            text += ";";
+        }
+        text
+    }
+
+    /// Checks that no log grows far beyond the configured retention.
+    fn check_log_sizes(&self) -> Result<(), Violation> {
+        let tuning = &self.schedule.tuning;
+        for (index, process) in self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.process.as_ref()?))) {
+            // Allow for the growth until the next checkpoint, two checkpoints at once, and partly used segments. A quiet group that shares
+            // the log retains more than a single group does.
+            let growth = if self.groups.len() > 1 { QUIET_CHECKPOINTS } else { 1 };
+            let allowance: u64 = process.running().map(|(_, running)| checkpoint_allowance_bytes(running, tuning.checkpoint_bytes)).sum();
+            let limit = (growth + 1) * tuning.checkpoint_bytes + allowance + 8 * tuning.segment_bytes;
+            if process.log.bytes_in_use() > limit {
+                let used = process.log.bytes_in_use();
+                return Err(Violation::new("bounds", format!("the log of r{index} uses {used} bytes, and the limit is {limit}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that replicas with equal frontiers have equal states, including their sessions.
+    fn compare_states(&self, group: usize) -> Result<(), Violation> {
+        let running = self.nodes.iter().filter_map(|node| node.running(group));
+        let states: Vec<_> = running.map(|running| (running.replica.status().executed, running.replica.digest())).collect();
+        for (index, (frontier, digest)) in states.iter().enumerate() {
+            for (other, (other_frontier, other_digest)) in states.iter().enumerate().skip(index + 1) {
+                if frontier == other_frontier && digest != other_digest {
+                    let message = format!("running replicas {index} and {other} both applied {frontier:?}, but their states differ");
+                    return Err(Violation::new("state", message));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The time within which progress is required.
+    pub(crate) fn liveness_timeout(&self) -> Duration {
+        let delay_max = self.schedule.network.one_way.iter().flatten().max().copied().unwrap_or_default();
+        self.schedule.tuning.election * ELECTIONS_MAX + delay_max * 20
+    }
+}
+
+/// The log space that a replica's checkpoints may use. A checkpoint that exceeds the checkpoint interval triggers the next one immediately,
+/// before its predecessor is released.
+fn checkpoint_allowance_bytes(running: &RunningReplica, checkpoint_bytes: u64) -> u64 {
+    // Each step is a separate frame, whose header makes it spill into one more block.
+    let logged = |bytes: u64| (bytes / CHECKPOINT_STEP_BYTES as u64 + 1) * (CHECKPOINT_STEP_BYTES + BLOCK_BYTES) as u64;
+    let checkpoint: u64 = running.replica.checkpoint().iter().map(|record| record.len() as u64 + 64).sum();
+    let [earlier, last, next] = running.checkpoints_bytes;
+    let earlier = if last > checkpoint_bytes { logged(earlier) } else { 0 };
+    earlier + logged(last.max(checkpoint)) + logged(next.max(checkpoint))
+}

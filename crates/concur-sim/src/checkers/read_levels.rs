@@ -1,0 +1,185 @@
+//! Checks complete histories against the guarantee of each read level.
+//!
+//! Every operation has a position in the command chains ([`history`](super::history)). The positions determine what each client had
+//! observed and written when it sent a request, including through other clients' tokens. That gives the earliest position that a read may
+//! have:
+//! - `causal`: after everything that the client observed or wrote, and after everything that those values' writers had observed or written,
+//!   on any key;
+//! - `monotonic`: after the client's earlier reads;
+//! - `read-your-writes`: after the client's writes;
+//! - `bounded`: after every command that was acknowledged longer ago than the bound.
+
+use crate::checkers::history::ChainPosition;
+use crate::checkers::instrumented_store::ChainId;
+use crate::checkers::ledger::{Ledger, Violation};
+use crate::requests::OpId;
+use crate::world::client::{Client, HistoryEntry};
+use concur_core::{Freshness, Time};
+use std::collections::BTreeMap;
+
+/// The positions of the operations that were answered or applied.
+pub(super) type OpPositions = BTreeMap<OpId, Vec<(ChainId, ChainPosition)>>;
+
+/// A lower bound on the position in each chain.
+type MinPositions = BTreeMap<ChainId, ChainPosition>;
+
+/// A client's causal past at one moment.
+#[derive(Debug, Clone, Default)]
+struct CausalPast {
+    /// The client's reads, and the positions in tokens that other clients passed to it.
+    read: MinPositions,
+    /// The positions in `read`, and everything that those values' writers had observed or written.
+    seen: MinPositions,
+    written: MinPositions,
+}
+
+fn merge_max(floor: &mut MinPositions, positions: impl IntoIterator<Item = (ChainId, ChainPosition)>) {
+    for (chain, position) in positions {
+        let known = floor.entry(chain).or_default();
+        *known = position.max(*known);
+    }
+}
+
+impl CausalPast {
+    /// Everything that the client has observed or written.
+    fn all(&self) -> MinPositions {
+        let mut all = self.seen.clone();
+        merge_max(&mut all, self.written.clone());
+        all
+    }
+
+    fn min_positions(&self, level: Freshness) -> MinPositions {
+        match level {
+            Freshness::Causal => self.all(),
+            Freshness::Monotonic => self.read.clone(),
+            Freshness::ReadYourWrites => self.written.clone(),
+            _ => MinPositions::new(),
+        }
+    }
+}
+
+/// The causal past of a chain's writers, up to each of its commands.
+#[derive(Default)]
+struct WriterPasts {
+    chains: BTreeMap<ChainId, Vec<OpId>>,
+    pasts: BTreeMap<OpId, MinPositions>,
+    joined: BTreeMap<ChainId, Vec<MinPositions>>,
+}
+
+impl WriterPasts {
+    fn new(ledger: &Ledger) -> Self {
+        let mut writers = Self::default();
+        for command in &ledger.applied {
+            for &(chain, count) in &command.positions {
+                let ops = writers.chains.entry(chain).or_default();
+                assert_eq!(ops.len() as u64 + 1, count, "commands are recorded in chain order");
+                ops.push(command.op);
+            }
+        }
+        writers
+    }
+
+    /// The causal past of the first `count` commands of a chain. A read that saw them was answered after they were sent.
+    fn causal_past(&mut self, chain: ChainId, count: u64) -> MinPositions {
+        let (Some(ops), joined) = (self.chains.get(&chain), self.joined.entry(chain).or_default()) else { return MinPositions::new() };
+        while (joined.len() as u64) < count {
+            let mut next = joined.last().cloned().unwrap_or_default();
+            merge_max(&mut next, self.pasts.get(&ops[joined.len()]).cloned().unwrap_or_default());
+            joined.push(next);
+        }
+        count.checked_sub(1).map(|last| joined[last as usize].clone()).unwrap_or_default()
+    }
+}
+
+pub(super) fn check(ledger: &Ledger, clients: &[Client], positions: &OpPositions) -> Result<(), Violation> {
+    check_tokens(ledger, clients, positions)?;
+    check_staleness_bounds(clients, positions)
+}
+
+/// Checks the token-based levels by visiting all invocations and responses in time order.
+fn check_tokens(ledger: &Ledger, clients: &[Client], positions: &OpPositions) -> Result<(), Violation> {
+    let mut timeline: Vec<(Time, bool, usize, usize)> = Vec::new();
+    for (index, client) in clients.iter().enumerate() {
+        for (number, entry) in client.history.iter().enumerate() {
+            timeline.push((entry.invoked, true, index, number));
+            // A command that the client did not wait for is in no token.
+            timeline.extend(entry.returned.filter(|_| entry.awaited).map(|at| (at, false, index, number)));
+        }
+    }
+    timeline.sort_unstable();
+    let mut writers = WriterPasts::new(ledger);
+    // Each client's causal past after each of its operations.
+    let mut known: Vec<Vec<CausalPast>> = clients.iter().map(|_| vec![CausalPast::default()]).collect();
+    for (_, is_invocation, index, number) in timeline {
+        let entry = &clients[index].history[number];
+        if is_invocation {
+            let mut past = known[index][number].clone();
+            if let Some((source_client, after)) = entry.received_token {
+                let inherited = known[source_client][after].all();
+                merge_max(&mut past.read, inherited.clone());
+                merge_max(&mut past.seen, inherited);
+            }
+            if clients[index].freshness.uses_token() && entry.awaited && !entry.operation.act.is_read() {
+                writers.pasts.insert(entry.id, past.all());
+            }
+            known[index].truncate(number + 1);
+            known[index][number] = past.clone();
+            known[index].push(past);
+            continue;
+        }
+        let Some(positions) = positions.get(&entry.id) else { continue };
+        if entry.operation.act.is_read() {
+            check_min_positions(entry, &known[index][number].min_positions(entry.level), positions)?;
+        }
+        let mut dependencies = MinPositions::new();
+        for &(chain, position) in positions.iter().filter(|_| entry.operation.act.is_read()) {
+            merge_max(&mut dependencies, writers.causal_past(chain, position / 2));
+        }
+        let past = &mut known[index][number + 1];
+        if entry.operation.act.is_read() {
+            merge_max(&mut past.read, positions.iter().copied());
+            merge_max(&mut past.seen, positions.iter().copied().chain(dependencies));
+        } else {
+            merge_max(&mut past.written, positions.iter().copied());
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a bounded read sees every command that was acknowledged longer ago than its bound. The clock that measured the bound may run
+/// 10% slow.
+fn check_staleness_bounds(clients: &[Client], positions: &OpPositions) -> Result<(), Violation> {
+    let events = || clients.iter().flat_map(|client| &client.history);
+    let written = events().filter(|entry| !entry.operation.act.is_read());
+    let mut acknowledged: Vec<(Time, &HistoryEntry)> = written.filter_map(|entry| Some((entry.returned?, entry))).collect();
+    acknowledged.sort_unstable_by_key(|(at, entry)| (*at, entry.id));
+    let mut reads: Vec<(Time, &HistoryEntry)> = Vec::new();
+    for entry in events().filter(|entry| entry.returned.is_some()) {
+        if let Freshness::Bounded(age) = entry.level {
+            reads.push((Time(entry.invoked.0.saturating_sub(age.as_nanos() as u64 * 10 / 9 + 1)), entry));
+        }
+    }
+    reads.sort_unstable_by_key(|(since, entry)| (*since, entry.id));
+    let (mut floor, mut acknowledged) = (MinPositions::new(), acknowledged.into_iter().peekable());
+    for (since, entry) in reads {
+        while let Some((_, before)) = acknowledged.next_if(|(at, _)| *at < since) {
+            merge_max(&mut floor, positions.get(&before.id).into_iter().flatten().copied());
+        }
+        check_min_positions(entry, &floor, positions.get(&entry.id).map_or(&[][..], |positions| positions))?;
+    }
+    Ok(())
+}
+
+fn check_min_positions(entry: &HistoryEntry, floor: &MinPositions, positions: &[(ChainId, ChainPosition)]) -> Result<(), Violation> {
+    for (chain, position) in positions {
+        let minimum = floor.get(chain).copied().unwrap_or_default();
+        if minimum > *position {
+            let message = format!(
+                "the {} read {} is at position {position} of chain {chain}, but must see position {minimum}",
+                entry.level, entry.id
+            );
+            return Err(Violation::new(entry.level.name(), message));
+        }
+    }
+    Ok(())
+}

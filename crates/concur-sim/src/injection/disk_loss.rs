@@ -1,0 +1,286 @@
+//! Disks that are lost, damaged or replaced by an old copy, and the new incarnations that follow.
+//!
+//! These faults never destroy a quorum. They damage a disk only while, in every group, the undamaged members are a quorum of the latest
+//! configuration, have durably stored the start of its epoch, and would be a quorum of any imminent configuration. A lost disk returns with
+//! a new incarnation, and its member is an observer until the operators have rebuilt it.
+//!
+//! Half of the disk losses are timed for the worst moment. First a minority is partitioned away and misses some decisions. When the disk is
+//! lost, that minority and the disk's new incarnation form a majority, and the members that know the decisions are partitioned away
+//! instead.
+//!
+//! An old copy is restored as soon as every voter can detect it from its [`DiskRecord`](concur_peers::DiskRecord) record. The voters reject
+//! it, as the server's peer streams do, and the operator erases the disk. A copy that would be a quorum by itself is never restored,
+//! because nothing can protect against that.
+
+use crate::checkers::ledger::Violation;
+use crate::fault::{Episode, Fault, is_targeted, split_episode};
+use crate::world::World;
+use crate::world::events::Event;
+use crate::world::group::Group;
+use crate::world::local_group::RunningReplica;
+use crate::world::node::{DiskCopy, DiskRun};
+use concur_core::{Epoch, Health, ReplicaId, ReplicaSet, Rng};
+use concur_peers::{Change, Configuration, DiskReport, Role};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+impl World<'_> {
+    /// Whether a node may lose its durable state, because every group has enough other healthy members.
+    pub(crate) fn can_damage(&self, index: usize) -> bool {
+        (0..self.groups.len()).all(|group| self.can_damage_in(group, index))
+    }
+
+    fn can_damage_in(&self, group: usize, index: usize) -> bool {
+        if !self.schedule.operated {
+            let roster = &self.groups[group].roster;
+            return roster.is_quorum(roster.latest(), self.healthy_members(group, |node| node != index));
+        }
+        let latest = self.groups[group].roster.latest();
+        let entered = |node: usize| self.nodes[node].groups[group].stored_epoch >= latest.epoch;
+        !self.has_pending_change(group)
+            && self.groups[group].roster.is_quorum(latest, self.healthy_members(group, |node| node != index && entered(node)))
+            && self.has_healthy_quorum(group, latest, |node| node != index)
+    }
+
+    /// Whether the undamaged members that `others` accepts are a quorum of a configuration, and of every configuration that its pending
+    /// promotions may lead to.
+    pub(crate) fn has_healthy_quorum(&self, group: usize, configuration: &Configuration, others: impl Fn(usize) -> bool) -> bool {
+        let healthy = self.healthy_members(group, others);
+        let promised: Vec<ReplicaId> =
+            configuration.members.iter().filter(|member| matches!(member.role, Role::Promised { .. })).map(|member| member.id).collect();
+        (0..1_u32 << promised.len().min(8)).all(|subset| {
+            let mut next = configuration.clone();
+            for (_, &id) in promised.iter().enumerate().filter(|(position, _)| subset & 1 << position != 0) {
+                let change = Change::Promote { id, incarnation: 1 };
+                // A member that one learner replaces cannot be replaced by another.
+                next = next.next(&change, |name| Some(self.groups[group].roster.strategy(name))).unwrap_or(next);
+            }
+            self.groups[group].roster.is_quorum(&next, healthy)
+        })
+    }
+
+    fn healthy_members(&self, group: usize, include: impl Fn(usize) -> bool) -> ReplicaSet {
+        let is_healthy = |&node: &usize| !self.nodes[node].is_compromised_in(group) && include(node);
+        (0..self.nodes.len()).filter(is_healthy).filter_map(|node| self.nodes[node].groups[group].id).collect()
+    }
+
+    /// Whether a quorum has stored the start of the latest epoch, so that no removed member is still needed.
+    pub(crate) fn has_quorum_entered_epoch(&self, group: usize) -> bool {
+        let latest = self.groups[group].roster.latest();
+        self.groups[group]
+            .roster
+            .is_quorum(latest, self.healthy_members(group, |node| self.nodes[node].groups[group].stored_epoch >= latest.epoch))
+    }
+
+    /// Allocates an incarnation that no disk has had.
+    pub(crate) fn next_incarnation(&mut self) -> u64 {
+        self.incarnations += 1;
+        1_000 + self.incarnations
+    }
+
+    /// Destroys a disk as soon as that is safe.
+    pub(crate) fn lose_disk_or_wait(&mut self, index: usize, episode: &Episode) {
+        let Some(node) = episode.nodes.iter().next().map(|id| usize::from(id.0)) else { return };
+        if self.nodes[node].is_compromised() || !self.nodes[node].may_start() {
+            return;
+        }
+        let election = self.schedule.tuning.election;
+        if is_targeted(episode) && !self.disk_loss_partitions.contains_key(&index) {
+            let lagging = self.random_minority(node);
+            self.set_partition(index, lagging);
+            let later = Duration::from_nanos(self.rng.between(election.as_nanos() as u64 / 4, election.as_nanos() as u64 * 2));
+            return self.schedule_after(later, Event::RepeatEpisode(index));
+        }
+        if !self.can_damage(node) {
+            let later = Duration::from_micros(self.rng.between(5_000, 50_000));
+            return self.schedule_after(later, Event::RepeatEpisode(index));
+        }
+        self.covered.insert(episode.fault.name());
+        self.trace_note(node, || "loses its disk".to_owned());
+        self.cut_power(node, self.now);
+        self.nodes[node].damaged = true;
+        match self.disk_loss_partitions.get(&index).copied() {
+            None => self.plan_disk_replacement(node),
+            Some(lagging) => {
+                self.covered.insert("disk lost by one that knew to those that did not");
+                let up_to_date = ReplicaSet::first(self.nodes.len()).minus(lagging).without(ReplicaId(node as u8));
+                self.set_partition(index, up_to_date);
+                let later = Duration::from_nanos(self.rng.below(election.as_nanos() as u64 / 4));
+                self.schedule_after(later, Event::ReplaceDisk { node });
+            }
+        }
+    }
+
+    /// A random minority of the members other than `node`, as machine numbers.
+    fn random_minority(&mut self, node: usize) -> ReplicaSet {
+        let mut others: Vec<usize> = self.member_machines().into_iter().filter(|&other| other != node).collect();
+        let minority = others.len() / 2;
+        let machine = |others: &mut Vec<usize>, rng: &mut Rng| others.swap_remove(rng.below(others.len() as u64) as usize);
+        (0..minority).map(|_| ReplicaId(machine(&mut others, &mut self.rng) as u8)).collect()
+    }
+
+    /// Partitions these machines from the others, replacing the episode's previous partition.
+    fn set_partition(&mut self, index: usize, machines: ReplicaSet) {
+        self.heal_partition(index);
+        self.links.cut(&split_episode(machines), &self.identity_positions(), true);
+        self.disk_loss_partitions.insert(index, machines);
+        self.update_leader_reachability();
+    }
+
+    /// Heals the partition of a lost-disk episode.
+    pub(crate) fn heal_partition(&mut self, index: usize) {
+        if let Some(machines) = self.disk_loss_partitions.remove(&index) {
+            self.links.cut(&split_episode(machines), &self.identity_positions(), false);
+        }
+    }
+
+    /// Schedules the operator's replacement of a node's disk by an empty one.
+    pub(crate) fn plan_disk_replacement(&mut self, node: usize) {
+        let later = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64 * 2));
+        self.schedule_after(later, Event::ReplaceDisk { node });
+    }
+
+    /// Gives a node an empty disk with a new incarnation, and starts it if it is still a member.
+    pub(crate) fn replace_disk(&mut self, node: usize) -> Result<(), Violation> {
+        if !(self.nodes[node].damaged || self.nodes[node].has_old_disk) {
+            return Ok(());
+        }
+        self.drop_held_requests(node);
+        self.stop_process(node);
+        let disk_run = self.next_incarnation();
+        self.nodes[node].wipe(disk_run);
+        self.nodes[node].paused = false;
+        for (local, group) in self.nodes[node].groups.iter_mut().zip(&self.groups) {
+            if local.id.is_some_and(|id| group.roster.latest().member(id).is_some()) {
+                local.rebuilding = true;
+            } else {
+                // It was removed in the meantime, and none of its state remains.
+                local.leave();
+            }
+        }
+        if self.nodes[node].is_member() {
+            self.start(node)?;
+            self.notify_peers(node, Health::Up, 900_000);
+        }
+        Ok(())
+    }
+
+    /// Advances an old-copy episode. The disk is copied; the node continues and restarts up to twice; then the copy is restored, once that
+    /// is safe and every voter would detect it.
+    pub(crate) fn advance_old_copy(&mut self, index: usize, episode: &Episode) {
+        let Some(node) = episode.nodes.iter().next().map(|id| usize::from(id.0)) else { return };
+        // This fault needs an operator to erase the disk afterwards.
+        if self.nodes[node].is_compromised() || !self.nodes[node].may_start() || !self.schedule.operated {
+            self.nodes[node].disk_copy = None;
+            return;
+        }
+        let starts = if episode.fault == Fault::OldCopy { 2 } else { u64::from(episode.strength % 2) };
+        let disk_run = self.nodes[node].disk_run;
+        match &self.nodes[node].disk_copy {
+            None => self.copy_disk(node),
+            Some(copy) if copy.disk_run.incarnation != disk_run.incarnation || self.is_quorum_alone(node, &copy.epochs) => {
+                self.nodes[node].disk_copy = None
+            }
+            Some(copy) if disk_run.run < copy.disk_run.run + starts => self.kill_and_restart(node),
+            Some(copy) => {
+                let DiskRun { incarnation, run } = copy.disk_run;
+                let claimed = DiskReport { incarnation, boot: run + 1, nonce: self.nodes[node].boot + 1, log_end: Some(copy.log_end) };
+                if self.is_rejected_by_all_voters(node, &claimed) && self.can_damage(node) {
+                    self.covered.insert(episode.fault.name());
+                    return self.restore_disk_copy(node);
+                }
+            }
+        }
+        let later = Duration::from_micros(self.rng.between(5_000, 80_000));
+        self.schedule_after(later, Event::RepeatEpisode(index));
+    }
+
+    fn copy_disk(&mut self, index: usize) {
+        // A start from the copy begins in the engine's stored epoch, and the log may lead one epoch beyond the running replica's.
+        let node = &self.nodes[index];
+        let epoch_range = |(group, running): (usize, &RunningReplica)| {
+            (group, node.groups[group].stored_epoch..=Epoch(running.replica.settings().config.epoch.0 + 1))
+        };
+        let epochs: Vec<_> = node.process.iter().flat_map(|process| process.running().map(epoch_range)).collect();
+        if self.is_quorum_alone(index, &epochs) {
+            return;
+        }
+        let node = &mut self.nodes[index];
+        let Some(process) = &mut node.process else { return };
+        let mut disk = process.log.disk_mut().clone();
+        disk.restart();
+        let log_end = process.log.written().0;
+        let disk_copy = DiskCopy {
+            disk,
+            stored_states: node.groups.iter().map(|local| local.stored_state.clone()).collect(),
+            peer_disks: node.peer_disks.clone(),
+            disk_run: node.disk_run,
+            log_end,
+            epochs,
+        };
+        node.disk_copy = Some(Box::new(disk_copy));
+        self.trace_note(index, || "has its disk copied".to_owned());
+    }
+
+    /// Checks this fault's precondition: an old copy never votes in an epoch in which it is a quorum by itself.
+    pub(crate) fn check_old_copy(&self, group: usize, index: usize) -> Result<(), Violation> {
+        let node = &self.nodes[index];
+        let Some(running) = node.running(group).filter(|running| node.has_old_disk && running.replica.role() == "voter") else {
+            return Ok(());
+        };
+        let epoch = running.replica.settings().config.epoch;
+        if self.is_quorum_alone(index, &[(group, epoch..=epoch)]) {
+            return Err(Violation::new(
+                "old copy",
+                format!("r{index} runs from an old copy in epoch {}, where it is a quorum by itself", epoch.0),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a node is a quorum by itself in one of these epochs of its groups. It could then commit or read before any peer rejects it.
+    fn is_quorum_alone(&self, index: usize, epochs: &[(usize, RangeInclusive<Epoch>)]) -> bool {
+        epochs.iter().any(|(group, epochs)| {
+            let (roster, me) = (&self.groups[*group].roster, ReplicaSet::one(self.nodes[index].groups[*group].id.unwrap_or_default()));
+            roster
+                .latest_first()
+                .any(|configuration| epochs.contains(&configuration.epoch) && roster.is_quorum_for_any_phase(configuration, me))
+        })
+    }
+
+    fn kill_and_restart(&mut self, node: usize) {
+        if self.nodes[node].process.is_some() {
+            let restart_at = self.now + Duration::from_micros(self.rng.between(1_000, 20_000));
+            self.kill(node, restart_at);
+            self.schedule_at(restart_at, Event::Restart { node });
+        }
+    }
+
+    fn is_rejected_by_all_voters(&self, node: usize, claimed: &DiskReport) -> bool {
+        let rejects = |machine: Option<usize>| {
+            machine.is_some_and(|other| self.nodes[other].peer_disks.get(&node).is_some_and(|seen| seen.verify(claimed).is_err()))
+        };
+        let mut groups = self.nodes[node].groups.iter().zip(&self.groups);
+        let all_reject = groups.all(|(local, Group { roster, .. })| {
+            local.id.is_none_or(|id| roster.latest().voters().without(id).iter().all(|other| rejects(roster.machine(other))))
+        });
+        all_reject && self.nodes[node].is_member()
+    }
+
+    fn restore_disk_copy(&mut self, index: usize) {
+        let restart_at = self.now + Duration::from_micros(self.rng.between(1_000, 20_000));
+        self.kill(index, restart_at);
+        let node = &mut self.nodes[index];
+        let Some(disk_copy) = node.disk_copy.take() else { return };
+        let DiskCopy { mut disk, stored_states, peer_disks, disk_run, .. } = *disk_copy;
+        // The copy is restored onto a disk with free space.
+        disk.set_capacity_bytes(u64::MAX);
+        (node.disk, node.peer_disks, node.disk_run) = (Some(disk), peer_disks, disk_run);
+        node.groups.iter_mut().zip(stored_states).for_each(|(local, state)| drop(local.replace_state(state)));
+        (node.has_old_disk, node.down_until, node.paused, node.disk_full) = (true, restart_at, false, false);
+        self.trace_note(index, || format!("has its disk replaced by an old copy from run {}", disk_run.run));
+        self.schedule_at(restart_at, Event::Restart { node: index });
+        let later = Duration::from_nanos(self.rng.below(self.schedule.tuning.election.as_nanos() as u64)) + Duration::from_millis(30);
+        self.schedule_after(later, Event::ReplaceDisk { node: index });
+    }
+}

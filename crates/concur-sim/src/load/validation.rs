@@ -1,0 +1,59 @@
+//! Validates a load.
+
+use crate::load::model::{Load, LoadError, LoadFault, REPLICAS_MAX};
+use crate::load::node::initial_configuration;
+use concur_peers::Configuration;
+
+/// The most operations of open-loop clients in a run; each one is kept in memory.
+const ARRIVALS_MAX: f64 = 1e7;
+/// The most shared keys.
+const SHARED_KEYS_MAX: usize = 10_000_000;
+
+/// Returns the group's initial configuration, or the reason why the load is invalid.
+pub(super) fn validate(load: &Load) -> Result<Configuration, LoadError> {
+    let (places, replicas) = (load.round_trips.len(), load.replicas.len());
+    let check_place = |place: usize| ensure(place < places, || format!("there is no place {place}: `round_trips` has {places}"));
+    let check_replica = |index: usize| ensure(index < replicas, || format!("there is no replica {index}: `replicas` has {replicas}"));
+    ensure(load.round_trips.iter().all(|row| row.len() == places), || format!("`round_trips` needs {places} columns in each of its rows"))?;
+    ensure((1..=REPLICAS_MAX).contains(&replicas), || format!("there are {replicas} replicas: choose 1 to {REPLICAS_MAX}"))?;
+    load.replicas.iter().try_for_each(|&place| check_place(place))?;
+    load.leader.iter().try_for_each(|&leader| check_replica(leader))?;
+    ensure(load.one_machine != Some(0), || "the machine has no cores: give `one_machine` at least 1".into())?;
+    ensure(load.heartbeat.as_nanos() > 0 && load.heartbeat < load.election, || {
+        format!("the heartbeat ({:?}) must be shorter than the election timeout ({:?}), and not 0", load.heartbeat, load.election)
+    })?;
+    let clients = load.clients.iter();
+    clients
+        .clone()
+        .try_for_each(|clients| check_place(clients.place).and_then(|()| clients.via.iter().try_for_each(|&via| check_replica(via))))?;
+    ensure(clients.clone().all(|clients| (0.0..=1.0).contains(&clients.reads)), || "the share of reads must be from 0 to 1".into())?;
+    ensure(clients.clone().all(|clients| clients.rate.is_none_or(|rate| rate > 0.0 && rate.is_finite())), || {
+        "a rate must be above 0: omit clients that send no requests".into()
+    })?;
+    let rate: f64 = clients.filter(|clients| clients.count > 0).filter_map(|clients| clients.rate).sum();
+    let arrivals = rate * (load.warm_up + load.lasts).as_secs_f64();
+    // Each arrival is an event.
+    ensure(arrivals.min(load.events_max as f64) <= ARRIVALS_MAX, || {
+        format!("{arrivals:.0} operations would arrive, and the limit is {ARRIVALS_MAX:.0}: lower the rates or the duration")
+    })?;
+    ensure((0.0..=1.0).contains(&load.conflicting_clients), || "the share of conflicting clients must be from 0 to 1".into())?;
+    ensure(load.keys.shared <= SHARED_KEYS_MAX, || {
+        format!("there are {} shared keys, and the limit is {SHARED_KEYS_MAX}", load.keys.shared)
+    })?;
+    ensure(load.keys.skew >= 0.0 && load.keys.skew.is_finite(), || "the skew of the keys must be 0 or more".into())?;
+    ensure(load.value_bytes <= 1 << 20, || format!("a value has {} bytes, and the limit is 1 MiB", load.value_bytes))?;
+    for fault in &load.troubles {
+        match fault {
+            LoadFault::Down { replicas, .. } => replicas.iter().try_for_each(|&replica| check_replica(replica))?,
+            LoadFault::SlowDisk { replica, .. } | LoadFault::SlowProcessor { replica, .. } => check_replica(*replica)?,
+            LoadFault::Cut { places: (a, b), .. } => check_place(*a).and_then(|()| check_place(*b))?,
+        }
+    }
+    let initial_config = initial_configuration(load);
+    initial_config.check_strategy(&load.strategy).map_err(|error| LoadError::new(error.to_string()))?;
+    Ok(initial_config)
+}
+
+fn ensure(is_valid: bool, what: impl FnOnce() -> String) -> Result<(), LoadError> {
+    if is_valid { Ok(()) } else { Err(LoadError::new(what())) }
+}

@@ -1,0 +1,38 @@
+//! Converts panics into violations.
+
+use crate::checkers::ledger::Violation;
+use concur_core::StateLost;
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Once;
+
+thread_local! {
+    /// The message of the last panic that was caught on this thread.
+    static CAUGHT: RefCell<Option<String>> = const { RefCell::new(None) };
+    static CATCHING: RefCell<bool> = const { RefCell::new(false) };
+}
+
+/// Calls `body`, and turns a panic into a violation without printing it.
+pub(crate) fn catch_panic<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let before = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            if CATCHING.with_borrow(|catching| *catching) {
+                CAUGHT.with_borrow_mut(|caught| *caught = Some(info.to_string().replace('\n', " ")));
+            } else {
+                before(info);
+            }
+        }));
+    });
+    let before = CATCHING.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(body));
+    CATCHING.set(before);
+    result.map_err(|payload| {
+        if let Some(StateLost(error)) = payload.downcast_ref() {
+            return Violation::new("state", format!("a store cannot read values that it evicted from memory: {error}"));
+        }
+        let message = CAUGHT.take().unwrap_or_else(|| "no message".to_owned());
+        Violation::new("panic", message)
+    })
+}

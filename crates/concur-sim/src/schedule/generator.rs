@@ -1,0 +1,357 @@
+//! Draws a schedule from its seed. Optional features have generators of their own, so that adding one does not shift the other draws.
+
+use crate::fault::{Episode, Fault, is_targeted};
+use crate::plan::Plan;
+use crate::schedule::{Client, Group, Network, Operation, OperationKind, Options, SESSION_TTL, Schedule, Tuning, accepts_custom_quorums};
+use concur_core::{Family, Phase, ReplicaId, ReplicaSet, Rng, Strategy};
+use concur_kv::Ordering;
+use concur_network::Volume;
+use std::time::Duration;
+
+impl Schedule {
+    /// Draws the schedule for `seed`.
+    pub fn draw(options: &Options, seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0x5eed_0000_c0de);
+        let replicas = options.replicas.unwrap_or_else(|| [3, 3, 3, 4, 5, 5, 5, 6, 7][rng.below(9) as usize]);
+        let spec = if rng.chance(500_000) { Ordering::Total } else { Ordering::PerKey };
+        let spec = if options.strategy.traits.has_leader && rng.chance(700_000) { Ordering::Total } else { spec };
+        let ordering = options.ordering.unwrap_or(spec);
+        let is_wan = rng.chance(250_000);
+        let mut network = Network::draw(&mut rng, replicas, is_wan);
+        let mut tuning = Tuning::draw(&mut rng, is_wan);
+        let keys = rng.between(1, 8) as u8;
+        let healed = tuning.election * rng.between(5, 9) as u32 + Duration::from_millis(500);
+        // Reconfiguration faults have their own generator, so disabling them does not change the seed's other draws.
+        let (epoch_faults, others): (Vec<Fault>, Vec<Fault>) = options.faults.iter().partition(|fault| fault.is_of_epochs());
+        let (separate_faults, others): (Vec<Fault>, Vec<Fault>) = others.into_iter().partition(|fault| fault.has_separate_rng());
+        let mut epoch_rng = Rng::new(seed ^ 0x5eed_e70c_0000);
+        let mut plan = Plan::draw(&mut epoch_rng, &epoch_faults, replicas, healed);
+        let healed = plan.extend_run(healed);
+        let mut episodes = draw_episodes(&mut rng, &others, replicas, healed);
+        draw_disk_losses(&mut epoch_rng, &mut episodes, &epoch_faults, replicas, healed);
+        let (individual_faults, separate_faults): (Vec<Fault>, Vec<Fault>) =
+            separate_faults.into_iter().partition(|fault| fault.is_drawn_individually());
+        let (file_faults, separate_faults): (Vec<Fault>, Vec<Fault>) = separate_faults.into_iter().partition(|fault| fault.is_file_loss());
+        let (silent_faults, separate_faults): (Vec<Fault>, Vec<Fault>) =
+            separate_faults.into_iter().partition(|fault| fault.is_silent_write_fault());
+        draw_rare_faults(&mut Rng::new(seed ^ 0x5eed_11e5_0000), &mut episodes, (&silent_faults, 120_000), replicas, healed);
+        draw_rare_faults(&mut Rng::new(seed ^ 0x5eed_5a7e_4000), &mut episodes, (&separate_faults, 30_000), replicas, healed);
+        draw_rare_faults(&mut Rng::new(seed ^ 0x5eed_f11e_5000), &mut episodes, (&file_faults, 90_000), replicas, healed);
+        for (index, fault) in (1..).zip(individual_faults) {
+            draw_rare_faults(&mut Rng::new(seed ^ 0x5eed_a10e_0000 ^ index), &mut episodes, (&[fault], 60_000), replicas, healed);
+        }
+        let healed = prolong_chase(&mut episodes, healed);
+        let clients = draw_clients(&mut rng, &tuning, replicas, keys, healed, (3, 9, 200));
+        network.extend(&mut epoch_rng, replicas + plan.spares, is_wan);
+        tuning.draw_for_epochs(&mut epoch_rng, &episodes);
+        tuning.draw_for_sessions(&mut Rng::new(seed ^ 0x5eed_5e55_1000));
+        if !options.faults.is_empty() {
+            tuning.draw_for_leaders(&mut Rng::new(seed ^ 0x5eed_1ead_2000), replicas);
+        }
+        tuning.draw_for_order(&mut Rng::new(seed ^ 0x5eed_5bac_1000));
+        let (strategy, strategies) = (options.strategy, options.strategies);
+        let (spares, wishes, operated) = (plan.spares, plan.changes, !epoch_faults.is_empty());
+        tuning.absence_max = tuning.absence_max.filter(|_| operated);
+        let harassed = operated && epoch_rng.chance(400_000);
+        let named = epoch_rng.chance(300_000);
+        let sizes = draw_quorum_sizes(&mut Rng::new(seed ^ 0x5eed_512e_5000), &strategy, replicas);
+        let late = options.faults.contains(&Fault::Stale) && Rng::new(seed ^ 0x5eed_1a7e_3000).chance(400_000);
+        let mut schedule = Self {
+            seed,
+            strategy,
+            strategies,
+            replicas,
+            spares,
+            sizes,
+            ordering,
+            tuning,
+            network,
+            keys,
+            clients,
+            episodes,
+            wishes,
+            operated,
+            named,
+            harassed,
+            late,
+            healed,
+            others: Vec::new(),
+        };
+        (1..options.groups).for_each(|index| schedule.add_group(index, &epoch_faults, is_wan));
+        schedule
+    }
+
+    /// Adds an independently drawn group on the same machines. Most groups are busy; some are nearly idle while the shared log grows.
+    fn add_group(&mut self, index: usize, epoch_faults: &[Fault], is_wan: bool) {
+        let mut rng = Rng::new(self.seed ^ 0x5eed_9e09_0000 ^ index as u64);
+        let registry = concur_decision::registry();
+        let strategy = registry[rng.below(registry.len() as u64) as usize];
+        let ordering = if rng.chance(500_000) { Ordering::Total } else { Ordering::PerKey };
+        let keys = rng.between(1, 8) as u8;
+        let load = if rng.chance(400_000) { (1, 1, 8) } else { (2, 4, 80) };
+        let clients = draw_clients(&mut rng, &self.tuning, self.replicas, keys, self.healed, load);
+        // Disks are lost only while no group is about to reconfigure, so in most runs only one group reconfigures.
+        let epoch_faults = if rng.chance(250_000) { epoch_faults } else { &[] };
+        let Plan { changes, spares } = Plan::draw(&mut rng, epoch_faults, self.replicas, self.healed);
+        self.spares = self.spares.max(spares);
+        self.network.extend(&mut rng, self.machines(), is_wan);
+        let sizes = draw_quorum_sizes(&mut rng, &strategy, self.replicas);
+        self.others.push(Group { strategy, sizes, ordering, keys, clients, wishes: changes, named: rng.chance(300_000) });
+    }
+}
+
+impl Network {
+    fn draw(rng: &mut Rng, replicas: usize, is_wan: bool) -> Self {
+        let micros = |rng: &mut Rng| if is_wan { rng.between(4_000, 40_000) } else { rng.between(50, 2_000) };
+        let mut one_way = vec![vec![Duration::ZERO; replicas]; replicas];
+        for (a, b) in (0..replicas).flat_map(|a| (0..a).map(move |b| (a, b))) {
+            let delay = Duration::from_micros(micros(rng));
+            one_way[a][b] = delay;
+            one_way[b][a] = delay;
+        }
+        Self {
+            one_way,
+            jitter: Duration::from_micros(rng.between(0, 1_000)),
+            loss_per_million: if rng.chance(500_000) { 0 } else { rng.between(0, 5_000) as u32 },
+            client: Duration::from_micros(rng.between(10, 1_000)),
+        }
+    }
+}
+
+impl Network {
+    /// Draws the links to and from spare machines.
+    fn extend(&mut self, rng: &mut Rng, machines: usize, is_wan: bool) {
+        let before = self.one_way.len();
+        self.one_way.iter_mut().for_each(|row| row.resize(machines, Duration::ZERO));
+        self.one_way.resize(machines, vec![Duration::ZERO; machines]);
+        for (a, b) in (before..machines).flat_map(|a| (0..a).map(move |b| (a, b))) {
+            let delay = Duration::from_micros(if is_wan { rng.between(4_000, 40_000) } else { rng.between(50, 2_000) });
+            self.one_way[a][b] = delay;
+            self.one_way[b][a] = delay;
+        }
+    }
+}
+
+impl Tuning {
+    /// Draws the settings that matter only with membership changes. Absent voters are demoted only in runs without disk loss, so that
+    /// enough members keep the decided entries.
+    fn draw_for_epochs(&mut self, rng: &mut Rng, episodes: &[Episode]) {
+        self.feed_bytes_max = [512, 4_096, 65_536, 1 << 20][rng.below(4) as usize];
+        self.close_instances_max = [16, 256, 1_024][rng.below(3) as usize];
+        let loses_data = |episode: &Episode| {
+            let Episode { fault, .. } = episode;
+            matches!(fault, Fault::LostDisk | Fault::OldCopy)
+                || fault.is_bit_flip()
+                || fault.is_silent_write_fault()
+                || fault.is_file_loss()
+        };
+        let absence = self.election * rng.between(4, 10) as u32;
+        let demotes_absent = rng.chance(300_000) && !episodes.iter().any(loses_data);
+        self.absence_max = Some(if demotes_absent { absence } else { Duration::MAX });
+    }
+
+    /// Enables session expiry in some runs. An active client usually keeps its session, as long as it reaches a node and the wall clocks
+    /// agree.
+    fn draw_for_sessions(&mut self, rng: &mut Rng) {
+        if rng.chance(400_000) {
+            self.session_ttl = self.election * rng.between(3, 12) as u32;
+        }
+    }
+
+    /// Makes one or two initial members preferred leaders in some runs.
+    fn draw_for_leaders(&mut self, rng: &mut Rng, replicas: usize) {
+        if rng.chance(300_000) {
+            let first = rng.below(replicas as u64) as usize;
+            let places = [first, (first + 1) % replicas];
+            self.lead = places.iter().take(rng.between(1, 2) as usize).copied().collect();
+            self.lead_calm = self.election * rng.between(1, 6) as u32 / 2;
+        }
+    }
+
+    /// Draws the batch spacing and the clients' pipelining depth.
+    fn draw_for_order(&mut self, rng: &mut Rng) {
+        self.batch_spacing = Duration::from_millis([0, 0, 1, 5][rng.below(4) as usize]);
+        self.unawaited_max = [0, 2, 5][rng.below(3) as usize];
+    }
+
+    fn draw(rng: &mut Rng, is_wan: bool) -> Self {
+        let election = Duration::from_millis(if is_wan { rng.between(600, 1_200) } else { rng.between(150, 600) });
+        let micros = Duration::from_micros;
+        let sync_min = rng.between(20, 500);
+        let engine_min = rng.between(100, 20_000);
+        Self {
+            heartbeat: election / [3, 3, 4, 6][rng.below(4) as usize],
+            election,
+            window_max: [4, 16, 64, 256][rng.below(4) as usize],
+            // The smallest size fits one short command and nothing else.
+            message_bytes_max: [192, 4_096, 8_192, 65_536][rng.below(4) as usize],
+            retained_bytes_max: [0, 512, 4_096, 65_536][rng.below(4) as usize],
+            batches_in_flight_max: [1, 1, 2, 8][rng.below(4) as usize],
+            batch_spacing: Duration::ZERO,
+            unawaited_max: 0,
+            batch_commands_max: [1, 4, 4_096][rng.below(3) as usize],
+            transfer_bytes_max: [256, 4_096, 262_144][rng.below(3) as usize],
+            volume: if rng.chance(750_000) { Volume::Broadcast } else { Volume::Thrifty },
+            feed_bytes_max: 4_096,
+            close_instances_max: 1_024,
+            absence_max: None,
+            session_ttl: SESSION_TTL,
+            lead: Vec::new(),
+            lead_calm: election,
+            checkpoint_bytes: [32_768, 131_072, 524_288][rng.below(3) as usize],
+            segment_bytes: [16_384, 32_768, 65_536][rng.below(3) as usize],
+            step_max: micros([0, 20, 200][rng.below(3) as usize]),
+            sync: (micros(sync_min), micros(sync_min * 3)),
+            engine: (micros(engine_min), micros(engine_min * 4)),
+        }
+    }
+}
+
+/// Draws custom quorum sizes for some runs; the quorums intersect where they must.
+fn draw_quorum_sizes(rng: &mut Rng, strategy: &Strategy, replicas: usize) -> Option<(u64, u64, u64)> {
+    if !accepts_custom_quorums(strategy) || !rng.chance(200_000) {
+        return None;
+    }
+    let own = (strategy.quorums)(ReplicaSet::first(replicas));
+    let all = replicas as u64;
+    let prepare_min = if strategy.prepares_meet { all / 2 + 1 } else { 1 };
+    let prepare = rng.between(prepare_min, all);
+    // A recovering replica must reach enough voters of a fast round to tell which value it may have chosen.
+    let optimistic = strategy.traits.family == Family::Optimistic;
+    let accept_min = if optimistic { own.size(Phase::Accept) as u64 } else { 1 };
+    let accept = rng.between(accept_min.max(all + 1 - prepare), all);
+    let fast = rng.between(own.size(Phase::Fast) as u64, all);
+    Some((prepare, accept, fast))
+}
+
+/// Draws `least` to `most` clients, with at least `all` operations in total.
+fn draw_clients(
+    rng: &mut Rng,
+    tuning: &Tuning,
+    replicas: usize,
+    keys: u8,
+    healed: Duration,
+    (least, most, all): (u64, u64, u64),
+) -> Vec<Client> {
+    let count = rng.between(least, most);
+    let per_client = all.div_ceil(count) + rng.below(8);
+    let write_percent = rng.between(30, 80);
+    // With mostly long values, a replica's backlog does not fit into one message. A snapshot should still fit into a few dozen.
+    let long_per_million = match tuning {
+        Tuning { message_bytes_max: ..4_096, .. } => 0,
+        Tuning { transfer_bytes_max: 4_096.., .. } if rng.chance(250_000) => 700_000,
+        _ => 100_000,
+    };
+    let think_max = 2 * healed.as_micros() as u64 * 8 / 10 / per_client;
+    let client = |rng: &mut Rng, index: u64| {
+        let operation = |rng: &mut Rng, number: u64| {
+            let act = draw_operation_kind(rng, write_percent);
+            let key = rng.below(u64::from(keys)) as u8;
+            let padding = match act {
+                OperationKind::Put if long_per_million == 0 => 100,
+                _ if rng.chance(long_per_million) => rng.between(400, 1_500) as u16,
+                _ => 0,
+            };
+            Operation { number: number as u32, act, key, think: Duration::from_micros(rng.below(think_max)), padding }
+        };
+        let home = ReplicaId((index % replicas as u64) as u8);
+        let (moves, session) = (rng.chance(400_000), rng.chance(600_000));
+        Client { home, moves, session, operations: (0..per_client).map(|number| operation(rng, number)).collect() }
+    };
+    (0..count).map(|index| client(rng, index)).collect()
+}
+
+fn draw_operation_kind(rng: &mut Rng, write_percent: u64) -> OperationKind {
+    let pick = |rng: &mut Rng, acts: &[OperationKind]| acts[rng.below(acts.len() as u64) as usize];
+    if rng.below(100) < write_percent {
+        pick(
+            rng,
+            &[
+                OperationKind::Put,
+                OperationKind::Put,
+                OperationKind::Put,
+                OperationKind::Put,
+                OperationKind::Swap,
+                OperationKind::Swap,
+                OperationKind::PutTwo,
+                OperationKind::Delete,
+            ],
+        )
+    } else {
+        pick(rng, &[OperationKind::Get, OperationKind::Get, OperationKind::Get, OperationKind::GetAll, OperationKind::Peek])
+    }
+}
+
+/// Draws overlapping episodes of at least three kinds, if that many are enabled. At most one node's log is corrupted, so that permanent
+/// damage is limited to a minority.
+fn draw_episodes(rng: &mut Rng, faults: &[Fault], replicas: usize, healed: Duration) -> Vec<Episode> {
+    let mut remaining = faults.to_vec();
+    let kinds = rng.between(3, 6).min(remaining.len() as u64);
+    let mut kinds: Vec<Fault> = (0..kinds).map(|_| remaining.swap_remove(rng.below(remaining.len() as u64) as usize)).collect();
+    // The chase causes the rarest situations, so many runs get it in addition.
+    let chase = remaining.contains(&Fault::Chase) && rng.chance(300_000);
+    kinds.extend(chase.then_some(Fault::Chase));
+    let mut episodes = Vec::new();
+    for fault in kinds {
+        let episode_count = if matches!(fault, Fault::FlippedByte | Fault::Chase) { 1 } else { rng.between(1, 3) };
+        for _ in 0..episode_count {
+            episodes.push(draw_episode(rng, fault, replicas, healed));
+        }
+    }
+    episodes.sort_by_key(|episode| episode.start);
+    episodes
+}
+
+/// Draws episodes in which a disk is lost or replaced by an old copy.
+fn draw_disk_losses(rng: &mut Rng, episodes: &mut Vec<Episode>, faults: &[Fault], replicas: usize, healed: Duration) {
+    for (fault, odds) in [(Fault::LostDisk, 200_000), (Fault::OldCopy, 120_000)] {
+        if faults.contains(&fault) && rng.chance(odds) {
+            for _ in 0..rng.between(1, 2) {
+                let mut episode = draw_episode(rng, fault, replicas, healed);
+                // A targeted loss needs time before and after it.
+                if fault == Fault::LostDisk && is_targeted(&episode) {
+                    episode.lasts = (healed / 2).min(healed - episode.start);
+                }
+                episodes.push(episode);
+            }
+        }
+    }
+    episodes.sort_by_key(|episode| episode.start);
+}
+
+/// Draws rare faults, at most one of each kind in a run, with `odds` in a million.
+fn draw_rare_faults(rng: &mut Rng, episodes: &mut Vec<Episode>, (faults, odds): (&[Fault], u32), replicas: usize, healed: Duration) {
+    for &fault in faults {
+        if rng.chance(odds) {
+            episodes.push(draw_episode(rng, fault, replicas, healed));
+        }
+    }
+    episodes.sort_by_key(|episode| episode.start);
+}
+
+/// Striking one leader after another takes time, so a chase outlasts all other episodes.
+fn prolong_chase(episodes: &mut [Episode], healed: Duration) -> Duration {
+    let Some(chase) = episodes.iter_mut().find(|episode| episode.fault == Fault::Chase) else { return healed };
+    chase.lasts = healed * 3 - chase.start;
+    healed * 3
+}
+
+fn draw_episode(rng: &mut Rng, fault: Fault, replicas: usize, healed: Duration) -> Episode {
+    let total_us = healed.as_micros() as u64;
+    let start = rng.between(total_us / 20, total_us * 8 / 10);
+    let lasts = rng.between(total_us / 50, total_us / 3).min(total_us - start);
+    let one = ReplicaSet::one(ReplicaId(rng.below(replicas as u64) as u8));
+    let subset: ReplicaSet = (0..replicas as u8).map(ReplicaId).filter(|_| rng.chance(500_000)).collect();
+    let subset = if subset.is_empty() || subset.len() == replicas { one } else { subset };
+    let nodes = match fault {
+        Fault::PowerLossAll => ReplicaSet::first(replicas),
+        Fault::Split | Fault::OneWay | Fault::Flap | Fault::ClientSplit | Fault::PowerLossSome => subset,
+        Fault::Suspicion | Fault::MixedVersions => subset,
+        Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Delay | Fault::Stale | Fault::ClockJump | Fault::Drift => {
+            if rng.chance(500_000) { ReplicaSet::first(replicas) } else { subset }
+        }
+        _ => one,
+    };
+    let strength = rng.between(1, 100) as u32;
+    Episode { fault, start: Duration::from_micros(start), lasts: Duration::from_micros(lasts), nodes, strength }
+}

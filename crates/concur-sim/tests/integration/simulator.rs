@@ -1,0 +1,164 @@
+//! Runs are deterministic, and the simulator catches a broken protocol, shrinks the failing run and replays it.
+
+use concur_core::{
+    Boot, Context, Corrupt, Delay, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
+    Value, wire_enum,
+};
+use concur_sim::{Fault, Options, Schedule, SweepConfig, Verdict, run, run_traced, shrink, sweep};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+fn short_sweep(options: Options, seeds: u64) -> concur_sim::Sweep {
+    let mut config = SweepConfig::new(options, 1_000_000, seeds);
+    config.twice_every = 8;
+    sweep(&config, |_| {})
+}
+
+#[test]
+fn same_seed_gives_same_trace() {
+    for &strategy in concur_decision::registry() {
+        let options = Options::new(strategy);
+        let run_seed = |seed| run(&Schedule::draw(&options, seed));
+        assert_eq!(run_seed(7).fingerprint, run_seed(7).fingerprint);
+        assert_ne!(run_seed(7).fingerprint, run_seed(8).fingerprint);
+        let schedule = Schedule::draw(&options, 7);
+        assert_eq!(run_traced(&schedule).0.fingerprint, run(&schedule).fingerprint, "tracing does not change a run");
+    }
+}
+
+#[test]
+fn history_with_many_unanswered_writes_to_one_key_gets_a_verdict() {
+    let options = Options { replicas: Some(3), ..Options::new(concur_decision::find("paxos").expect("the strategy is registered")) };
+    let verdict = run(&Schedule::draw(&options, 1_002_648)).verdict;
+    assert!(matches!(verdict, Verdict::Valid), "{verdict:?}");
+}
+
+/// In this run a torn write leaves old bytes in a frame's padding, and the fault draws one of them.
+#[test]
+fn flipped_byte_is_never_in_frame_padding() {
+    let options = Options { replicas: Some(5), ..Options::new(concur_decision::find("epaxos").expect("registered")) };
+    let outcome = run(&Schedule::draw(&options, 1_008_357));
+    assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
+    assert_eq!(outcome.met.contains("byte flipped"), outcome.met.contains("damage refused at restart"));
+}
+
+/// In this run a disk is due to be copied while its engine still holds an epoch in which the node is a quorum by itself.
+#[test]
+fn old_copy_never_starts_as_a_quorum_by_itself() {
+    let faults = Fault::parse("old-copy,recent-copy,slow-engine,switch,change").expect("the fault names are valid");
+    let options = Options { replicas: Some(3), faults, ..Options::new(concur_decision::find("mencius").expect("registered")) };
+    let outcome = run(&Schedule::draw(&options, 70));
+    assert!(matches!(outcome.verdict, Verdict::Valid), "{:?}", outcome.verdict);
+}
+
+#[test]
+fn protocol_without_quorums_is_caught_and_shrunk() {
+    let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<NoQuorum>()) };
+    let result = short_sweep(options.clone(), 4);
+    assert_eq!(result.failures.len(), 4, "in every seed two replicas decide at once");
+    let seed = result.failures[0].seed;
+    let line = format!("concur_sim::check of hasty, with the flags --seed {seed} --replicas 3 --faults none");
+    assert_eq!(result.failures[0].replay, line, "the CLI does not know this protocol");
+
+    let schedule = Schedule::draw(&options, seed);
+    let shrunk = shrink(&schedule, Duration::from_secs(20)).expect("the schedule fails");
+    assert!(shrunk.schedule.operations() <= 6, "{}", shrunk.schedule);
+    let (Verdict::Violated(first), Verdict::Violated(small)) = (run(&schedule).verdict, shrunk.outcome.verdict) else {
+        panic!("both runs have a violation")
+    };
+    assert_eq!(first.kind, small.kind);
+    assert!(shrunk.trace.picture(3, 100).contains("executed 0.0"), "{}", shrunk.trace.picture(3, 100));
+}
+
+#[test]
+fn drawn_schedules_meet_the_minimum_requirements() {
+    let options = Options::new(concur_decision::registry()[0]);
+    for seed in 0..200 {
+        let schedule = Schedule::draw(&options, seed);
+        let mut kinds: Vec<Fault> = schedule.episodes.iter().map(|episode| episode.fault).collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        assert!((3..=7).contains(&schedule.replicas));
+        assert!(schedule.operations() >= 200, "seed {seed} has {} operations", schedule.operations());
+        assert!(kinds.len() >= 3, "seed {seed} has {kinds:?}");
+        assert!(schedule.clients.len() >= 3);
+    }
+}
+
+/// A broken protocol that decides each submission in its next free slot without a quorum, and notifies the others afterwards.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct NoQuorum {
+    slots: BTreeMap<u64, Value>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Message {
+    Decided { number: u64, value: Value },
+}
+wire_enum!(Message { 0 => Decided { number, value } });
+impl Urgent for Message {}
+
+impl NoQuorum {
+    fn decide(&mut self, number: u64, value: Value, cx: &mut Context<Self>) {
+        self.slots.entry(number).or_insert_with(|| value.clone());
+        cx.persist(Message::Decided { number, value: value.clone() });
+        cx.decide(Instance::slot(number), value, ());
+    }
+
+    fn next_slot(&self) -> u64 {
+        self.slots.last_key_value().map_or(0, |(number, _)| number + 1)
+    }
+}
+
+impl Protocol for NoQuorum {
+    type Message = Message;
+    type Record = Message;
+    type Timer = ();
+    type Order = ();
+    const TRAITS: Traits = Traits {
+        name: "hasty",
+        title: "Hasty",
+        paper: "none",
+        family: Family::Classic,
+        order: Ordering::Total,
+        floor: Floor::Local,
+        has_leader: false,
+        one_ballot: false,
+        delay: Delay::Turns,
+        delays: "none",
+        quorums: "none",
+        reads: "local state",
+        choose: "never",
+        avoid: "always",
+        transitions: &[],
+    };
+
+    fn recover(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
+        let mut protocol = Self { slots: BTreeMap::new() };
+        for Message::Decided { number, value } in boot.records {
+            protocol.decide(number, value, cx);
+        }
+        Ok(protocol)
+    }
+
+    fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>) {
+        match input {
+            Input::Submit(value) => {
+                let number = self.next_slot();
+                self.decide(number, value.clone(), cx);
+                cx.send(cx.config.others(), Message::Decided { number, value });
+            }
+            Input::Receive { message: Message::Decided { number, value }, .. } => self.decide(number, value, cx),
+            Input::Read { id, .. } => cx.read_at(id, Frontier::start(cx.config.epoch)),
+            _ => {}
+        }
+    }
+
+    fn checkpoint(&self) -> Vec<Message> {
+        self.slots.iter().map(|(&number, value)| Message::Decided { number, value: value.clone() }).collect()
+    }
+
+    fn inspect(&self) -> Inspection {
+        Inspection { role: "replica", ..Inspection::default() }
+    }
+}

@@ -1,0 +1,133 @@
+//! Read access to a map. A missing map is empty.
+
+use bytes::Bytes;
+use redb::{Error, ReadTransaction, ReadableTable, TableError};
+
+use super::block::{BlockHead, corrupt_block};
+use super::tables::{CHECKSUMS, MapTables};
+
+/// The approximate size of one [`read_chunk`].
+const CHUNK_BYTES: usize = 256 << 10;
+
+pub(super) fn get(transaction: &ReadTransaction, map: &MapTables, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    let mut found = None;
+    scan(transaction, map, key, |first, value| {
+        found = (first == key).then(|| Bytes::copy_from_slice(value));
+        false
+    })?;
+    Ok(found)
+}
+
+/// Visits the entries from a key on, until `visit` returns false.
+pub(super) fn scan(
+    transaction: &ReadTransaction,
+    map: &MapTables,
+    from: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+) -> Result<(), Error> {
+    let (mut bodies, mut reached) = (None, false);
+    let should_continue = scan_heads(transaction, map, from, |head| {
+        if head.body.is_some() && bodies.is_none() {
+            bodies = Some(transaction.open_table(map.bodies())?);
+        }
+        let body = head.body.zip(bodies.as_ref()).map(|(number, bodies)| ReadableTable::get(bodies, number)).transpose()?.flatten();
+        let mut values = head.values(body.as_ref().map(|body| body.value()));
+        head.visit_keys(|key, span| {
+            reached = reached || key >= from;
+            Ok(!reached || visit(key, values.get(span)?))
+        })
+    })?;
+    if should_continue { scan_plain(transaction, map, from, visit) } else { Ok(()) }
+}
+
+/// Like [`scan`], but without reading values.
+pub(super) fn scan_keys(
+    transaction: &ReadTransaction,
+    map: &MapTables,
+    from: &[u8],
+    mut visit: impl FnMut(&[u8]) -> bool,
+) -> Result<(), Error> {
+    let mut reached = false;
+    let should_continue = scan_heads(transaction, map, from, |head| {
+        head.visit_keys(|key, _| {
+            reached = reached || key >= from;
+            Ok(!reached || visit(key))
+        })
+    })?;
+    if should_continue { scan_plain(transaction, map, from, |key, _| visit(key)) } else { Ok(()) }
+}
+
+/// Reads the next entries from `from` on into one shared buffer, and advances `from` past them. Empty at the end of the map.
+pub(super) fn read_chunk(transaction: &ReadTransaction, map: &MapTables, from: &mut Vec<u8>) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    let (mut bytes, mut lengths) = (Vec::with_capacity(CHUNK_BYTES), Vec::new());
+    scan(transaction, map, from, |key, value| {
+        let fits = lengths.is_empty() || bytes.len() + key.len() + value.len() <= CHUNK_BYTES;
+        if fits {
+            bytes.extend_from_slice(key);
+            bytes.extend_from_slice(value);
+            lengths.push((key.len(), value.len()));
+        }
+        fits && bytes.len() < CHUNK_BYTES
+    })?;
+    let mut bytes = Bytes::from(bytes);
+    let chunk: Vec<_> = lengths.into_iter().map(|(key, value)| (bytes.split_to(key), bytes.split_to(value))).collect();
+    if let Some((last_key, _)) = chunk.last() {
+        *from = [&last_key[..], &[0]].concat();
+    }
+    Ok(chunk)
+}
+
+/// Checks that a packed map has exactly the heads that were last written, and that a lookup finds each. Heads hold the checksums of the
+/// values, so afterwards no read of the map returns corrupt or stale data, or misses an entry.
+pub(super) fn verify_heads(transaction: &ReadTransaction, map: &MapTables) -> Result<(), Error> {
+    let (heads, mut sum, mut from) = (transaction.open_table(map.heads())?, 0u64, Vec::new());
+    while let Some((last_key, head)) = ReadableTable::range(&heads, &from[..]..)?.next().transpose()? {
+        if last_key.value() < &from[..] || ReadableTable::get(&heads, last_key.value())?.is_none() {
+            return Err(corrupt_block());
+        }
+        sum = sum.wrapping_add(BlockHead::decode(last_key.value(), head.value())?.checksum.into());
+        from = [last_key.value(), &[0]].concat();
+    }
+    let expected = ReadableTable::get(&transaction.open_table(CHECKSUMS)?, &map.name[..])?.map(|sum| sum.value());
+    if expected == Some(sum) { Ok(()) } else { Err(corrupt_block()) }
+}
+
+/// Visits the heads from the one that contains `from` on, until `visit` returns false. Returns whether it reached the end.
+fn scan_heads(
+    transaction: &ReadTransaction,
+    map: &MapTables,
+    from: &[u8],
+    mut visit: impl FnMut(&BlockHead<'_>) -> Result<bool, Error>,
+) -> Result<bool, Error> {
+    let Some(heads) = optional_table(transaction.open_table(map.heads()))? else { return Ok(true) };
+    for entry in ReadableTable::range(&heads, from..)? {
+        let (last_key, head) = entry?;
+        if !visit(&BlockHead::decode(last_key.value(), head.value())?)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn scan_plain(
+    transaction: &ReadTransaction,
+    map: &MapTables,
+    from: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+) -> Result<(), Error> {
+    let Some(plain) = optional_table(transaction.open_table(map.plain()))? else { return Ok(()) };
+    for entry in ReadableTable::range(&plain, from..)? {
+        let (key, value) = entry?;
+        if !visit(key.value(), value.value()) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn optional_table<T>(opened: Result<T, TableError>) -> Result<Option<T>, TableError> {
+    match opened {
+        Err(TableError::TableDoesNotExist(_)) => Ok(None),
+        opened => opened.map(Some),
+    }
+}

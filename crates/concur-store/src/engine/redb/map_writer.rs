@@ -1,0 +1,248 @@
+//! Write access to a map.
+
+use std::ops::Bound;
+
+use redb::{Error, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
+
+use super::block::{BlockBuilder, BlockHead, BlockSize, HEAD_BYTES, corrupt_block};
+use super::block_pipeline::SnapshotPart;
+use super::tables::{CHECKSUMS, MapTables, RawBytes};
+
+/// A key and its new value; `None` removes the key.
+pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// Which tables a map has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MapLayout {
+    Plain,
+    Packing,
+    Packed,
+}
+
+/// Applies changes to a map, and creates the map if necessary.
+pub(super) fn put<'a>(
+    transaction: &WriteTransaction,
+    map: &MapTables,
+    layout: MapLayout,
+    changes: impl Iterator<Item = Change<'a>>,
+) -> Result<(), Error> {
+    let changes = sort_and_dedup(changes);
+    if layout == MapLayout::Plain {
+        return put_plain(transaction, map, &changes);
+    }
+    let mut writer = BlockWriter::open(transaction, map)?;
+    let remaining = writer.update_existing(&changes)?;
+    match layout {
+        MapLayout::Packed => writer.append(remaining)?,
+        _ => put_plain(transaction, map, remaining)?,
+    }
+    writer.close(transaction, map)
+}
+
+/// Adds a snapshot part. Uses its prebuilt blocks if they sort after all existing ones.
+pub(super) fn put_part(
+    transaction: &WriteTransaction,
+    map: &MapTables,
+    layout: MapLayout,
+    (entries, prebuilt): SnapshotPart,
+) -> Result<(), Error> {
+    if let (MapLayout::Packed, Some(prebuilt), Some((first, _))) = (layout, prebuilt, entries.iter().next()) {
+        let mut writer = BlockWriter::open(transaction, map)?;
+        if writer.heads.last()?.is_none_or(|(last, _)| last.value() < first) {
+            for block in prebuilt {
+                writer.builder = block;
+                writer.finish_block()?;
+            }
+            return writer.close(transaction, map);
+        }
+    }
+    put(transaction, map, layout, entries.iter().map(|(key, value)| (key, Some(value))))
+}
+
+/// Moves about `bytes_max` from a map's plain table into blocks. Drops the table once it is empty, and returns whether it did.
+pub(super) fn pack(transaction: &WriteTransaction, map: &MapTables, bytes_max: usize) -> Result<bool, Error> {
+    let (mut plain, mut writer) = (transaction.open_table(map.plain())?, BlockWriter::open(transaction, map)?);
+    let (mut first, mut bytes) = (plain.lower_bound_mut(Bound::<&[u8]>::Unbounded)?, 0);
+    while bytes < bytes_max
+        && let Some((key, value)) = first.remove_next()?
+    {
+        bytes += key.value().len() + value.value().len();
+        writer.push(BlockSize::Large, (key.value(), Some(value.value())))?;
+    }
+    first.close()?;
+    writer.close(transaction, map)?;
+    Ok(plain.is_empty()? && transaction.delete_table(plain)?)
+}
+
+/// The last change of each key, in key order.
+fn sort_and_dedup<'a>(changes: impl Iterator<Item = Change<'a>>) -> Vec<Change<'a>> {
+    // Most keys arrive in ascending order, so only the others need sorting.
+    let (mut ascending, mut out_of_order) = (Vec::<Change<'_>>::with_capacity(changes.size_hint().0), Vec::new());
+    for (key, value) in changes {
+        if ascending.last().is_none_or(|(last, _)| *last < key) { &mut ascending } else { &mut out_of_order }.push((key, value));
+    }
+    if out_of_order.is_empty() {
+        return ascending;
+    }
+    // The sort is stable, and only the first change of a key can be in `ascending`.
+    out_of_order.reverse();
+    out_of_order.sort_by_key(|(key, _)| *key);
+    out_of_order.dedup_by_key(|(key, _)| *key);
+    let (mut all, mut rest) = (Vec::with_capacity(ascending.len() + out_of_order.len()), &ascending[..]);
+    for other in out_of_order {
+        let (before, later) = rest.split_at(rest.partition_point(|(key, _)| *key < other.0));
+        all.extend_from_slice(before);
+        all.push(other);
+        rest = &later[usize::from(later.first().is_some_and(|(key, _)| *key == other.0))..];
+    }
+    all.extend_from_slice(rest);
+    all
+}
+
+fn put_plain(transaction: &WriteTransaction, map: &MapTables, changes: &[Change<'_>]) -> Result<(), Error> {
+    let mut plain = transaction.open_table(map.plain())?;
+    let within = plain.last()?.map_or(0, |(last, _)| changes.partition_point(|(key, _)| *key <= last.value()));
+    for (key, value) in &changes[..within] {
+        match value {
+            Some(value) => drop(plain.insert(key, value)?),
+            None => drop(plain.remove(key)?),
+        }
+    }
+    // New revisions and snapshot parts sort after all existing keys. Appending through a cursor fills whole pages.
+    let mut end = plain.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    for (key, value) in changes[within..].iter().filter_map(|(key, value)| Some((key, value.as_ref()?))) {
+        end.insert_before(key, value)?;
+    }
+    Ok(end.close()?)
+}
+
+/// Modifies the blocks of a map within one transaction.
+struct BlockWriter<'t> {
+    heads: Table<'t, RawBytes, RawBytes>,
+    bodies: Table<'t, u64, RawBytes>,
+    /// The change in the sum of the heads' checksums.
+    checksum_delta: u64,
+    /// The highest body number, once it is known.
+    last_body: Option<u64>,
+    builder: BlockBuilder,
+}
+
+impl<'t> BlockWriter<'t> {
+    fn open(transaction: &'t WriteTransaction, map: &MapTables) -> Result<Self, Error> {
+        let (heads, bodies) = (transaction.open_table(map.heads())?, transaction.open_table(map.bodies())?);
+        Ok(Self { heads, bodies, checksum_delta: 0, last_body: None, builder: BlockBuilder::default() })
+    }
+
+    fn close(mut self, transaction: &WriteTransaction, map: &MapTables) -> Result<(), Error> {
+        self.finish_block()?;
+        let mut sums = transaction.open_table(CHECKSUMS)?;
+        let sum = sums.get(&map.name[..])?.map_or(0, |sum| sum.value());
+        sums.insert(&map.name[..], sum.wrapping_add(self.checksum_delta))?;
+        Ok(())
+    }
+
+    /// Applies the changes that fall into existing blocks. Returns the rest, which lie above the last block.
+    fn update_existing<'c>(&mut self, mut changes: &'c [Change<'c>]) -> Result<&'c [Change<'c>], Error> {
+        while let Some((first, _)) = changes.first() {
+            let found = self.heads.range(*first..)?.next().transpose()?.map(|(last, head)| (last.value().to_vec(), head.value().to_vec()));
+            let Some((last, head)) = found else { break };
+            let (within, later) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last[..]).max(1));
+            match within.iter().filter_map(|(key, value)| Some(key.len() + (*value)?.len())).reduce(|all, bytes| all + bytes) {
+                Some(added) => {
+                    self.merge(&last, within, if head.len() + added > HEAD_BYTES { BlockSize::Half } else { BlockSize::Small })?
+                }
+                None => self.remove(&last, &BlockHead::decode(&last, &head)?, within)?,
+            }
+            self.finish_block()?;
+            changes = later;
+        }
+        Ok(changes)
+    }
+
+    /// Removes entries from a block. Rewrites only the head, unless the body would shrink by whole pages.
+    fn remove(&mut self, last: &[u8], head: &BlockHead<'_>, removed: &[Change<'_>]) -> Result<(), Error> {
+        let (mut end, mut kept_bytes) = (0, 0);
+        head.visit_keys(|key, span| {
+            if removed.binary_search_by_key(&key, |(key, _)| key).is_err() {
+                self.builder.push_key(key, span.start - end, span.len());
+                (end, kept_bytes) = (span.end, kept_bytes + span.len());
+            }
+            Ok(true)
+        })?;
+        if !head.should_keep_body(kept_bytes) {
+            self.builder.clear();
+            return self.merge(last, removed, BlockSize::Large);
+        }
+        if self.builder.last_key != last {
+            self.heads.remove(last)?;
+        }
+        self.checksum_delta = self.checksum_delta.wrapping_sub(head.checksum.into());
+        self.store_head(self.builder.head_sharing_body(head))
+    }
+
+    /// Appends entries above all others, starting in the last block if it has capacity.
+    fn append(&mut self, changes: &[Change<'_>]) -> Result<(), Error> {
+        let Some(first) = changes.iter().find_map(|(_, value)| *value) else { return Ok(()) };
+        let open_block = match self.heads.last()? {
+            Some((last, head)) if BlockHead::decode(last.value(), head.value())?.has_capacity(first.len()) => Some(last.value().to_vec()),
+            _ => None,
+        };
+        match open_block {
+            Some(last) => self.merge(&last, changes, BlockSize::Large),
+            None => changes.iter().try_for_each(|change| self.push(BlockSize::Large, *change)),
+        }
+    }
+
+    /// Removes a block and rewrites its entries merged with the changes.
+    fn merge(&mut self, last: &[u8], changes: &[Change<'_>], size: BlockSize) -> Result<(), Error> {
+        let head = self.heads.remove(last)?.ok_or_else(corrupt_block)?.value().to_vec();
+        let head = BlockHead::decode(last, &head)?;
+        self.checksum_delta = self.checksum_delta.wrapping_sub(head.checksum.into());
+        let body = head.body.map(|number| self.bodies.remove(number)).transpose()?.flatten().map(|body| body.value().to_vec());
+        let (mut values, mut changes) = (head.values(body.as_deref()), changes.iter().copied().peekable());
+        head.visit_keys(|key, span| {
+            while let Some(before) = changes.next_if(|(changed, _)| *changed < key) {
+                self.push(size, before)?;
+            }
+            if changes.peek().is_none_or(|(changed, _)| *changed != key) {
+                self.push(size, (key, Some(values.get(span)?)))?;
+            }
+            Ok(true)
+        })?;
+        changes.try_for_each(|change| self.push(size, change))
+    }
+
+    fn push(&mut self, size: BlockSize, (key, value): Change<'_>) -> Result<(), Error> {
+        let Some(value) = value else { return Ok(()) };
+        if !self.builder.has_capacity(size, value.len()) {
+            self.finish_block()?;
+        }
+        self.builder.push(key, value);
+        Ok(())
+    }
+
+    fn finish_block(&mut self) -> Result<(), Error> {
+        if self.builder.is_empty() {
+            return Ok(());
+        }
+        self.builder.compute_checksums();
+        let body = self.builder.needs_body().then(|| self.store_body()).transpose()?;
+        self.store_head(self.builder.head(body))
+    }
+
+    fn store_head(&mut self, (head, checksum): (Vec<u8>, u32)) -> Result<(), Error> {
+        self.heads.insert(&self.builder.last_key[..], &head[..])?;
+        self.checksum_delta = self.checksum_delta.wrapping_add(checksum.into());
+        self.builder.clear();
+        Ok(())
+    }
+
+    fn store_body(&mut self) -> Result<u64, Error> {
+        let last = match self.last_body {
+            Some(last) => last,
+            None => self.bodies.last()?.map_or(0, |(last, _)| last.value()),
+        };
+        self.bodies.insert(last + 1, &self.builder.values[..])?;
+        Ok(*self.last_body.insert(last + 1))
+    }
+}

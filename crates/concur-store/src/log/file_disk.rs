@@ -1,0 +1,425 @@
+//! `FileDisk` stores log segments in files.
+//!
+//! Each segment is a file, `0123456789abcdef.wal`, preallocated to its full size with zeros: overwriting existing blocks changes no file
+//! metadata, which gives the fastest sync. Files are opened with `O_DIRECT` if the file system supports it (tested once, with a real
+//! write). A sync is `fdatasync`; creating, renaming and removing a file also sync the directory.
+//!
+//! [`FileDisk::with_dsync`] replaces a write and its `fdatasync` with one `O_DSYNC` write. The last write is deferred until the sync, so a
+//! caller that times the sync still measures the latency of durability.
+//!
+//! Writing tens of megabytes of zeros is slow. So a background thread prepares segments under temporary names, and the log waits only if it
+//! runs out of spares. Opening removes temporary files left by a crash.
+//!
+//! The newest segment is recorded by an empty marker file in another directory, `newest-0123456789abcdef`, which is renamed for each new
+//! segment. That costs one sync and no space.
+//!
+//! The files are not locked here: [`DataDir`](crate::dir::DataDir) ensures that one process owns the data directory.
+
+use crate::files::{create_private_directory, create_private_file, private_options};
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
+use crate::files::sync_directory;
+
+/// The step size for zeroing a segment. Each step is synced and followed by a pause as long as the sync took, so that other syncs on the
+/// disk, including the log's, do not wait behind a whole segment. If the log is waiting for the segment, there is no pause.
+const ZERO_STEP_BYTES: u64 = 512 << 10;
+const URGENT_ZERO_STEP_BYTES: u64 = 2 << 20;
+/// How much of a removed segment is freed at once.
+const FREE_STEP_BYTES: u64 = 1 << 20;
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// A [`Disk`] backed by files. See the [module documentation](self).
+#[derive(Debug)]
+pub struct FileDisk {
+    directory: PathBuf,
+    direct: bool,
+    open: BTreeMap<u64, File>,
+    preparing: BTreeMap<u64, JoinHandle<io::Result<File>>>,
+    /// Frees the blocks of the segment that was removed last.
+    freeing: Option<JoinHandle<()>>,
+    /// Signals cancellation or urgency to the preparing threads.
+    flags: Arc<PrepareFlags>,
+    /// A bounce buffer for callers whose own buffer is not aligned.
+    bounce: AlignedBuffer,
+    /// The directory of the marker file, and the segment that it records.
+    newest_marker: Option<(PathBuf, Option<u64>)>,
+    dsync: Option<DsyncState>,
+}
+
+/// The state of a disk that writes with `O_DSYNC`.
+#[derive(Debug, Default)]
+struct DsyncState {
+    /// The segment that was written or synced last, opened with the flag.
+    file: Option<(u64, File)>,
+    /// The segment and offset of the write that is deferred until its sync.
+    deferred: Option<(u64, u64)>,
+    bytes: AlignedBuffer,
+    /// Whether a deferred write failed. A call other than its sync may have reported the error, so no later sync may succeed.
+    failed: bool,
+}
+
+impl DsyncState {
+    /// Writes the deferred bytes at `offset`, if given. The whole segment is durable when this returns.
+    fn persist(&mut self, directory: &Path, direct: bool, id: u64, offset: Option<u64>) -> io::Result<()> {
+        let open = match self.file.take() {
+            Some(open) if open.0 == id => open,
+            _ => {
+                let flags = rustix::fs::OFlags::DSYNC.bits() as i32 | if direct { direct_flag() } else { 0 };
+                let file = OpenOptions::new().write(true).custom_flags(flags).open(segment_path(directory, id))?;
+                // The flag covers only this descriptor's writes, not those that an earlier process left unsynced.
+                file.sync_data()?;
+                (id, file)
+            }
+        };
+        let (_, file) = self.file.insert(open);
+        offset.map_or(Ok(()), |offset| file.write_all_at(self.bytes.as_slice(), offset))
+    }
+}
+
+#[derive(Debug, Default)]
+struct PrepareFlags {
+    cancelled: AtomicBool,
+    urgent: AtomicBool,
+}
+
+/// The prefix of the marker file that records the newest segment.
+const NEWEST_PREFIX: &str = "newest-";
+
+/// Durably removes all such marker files from `directory`.
+pub(crate) fn remove_newest_markers(directory: &Path) -> io::Result<()> {
+    let found = list_markers(directory)?;
+    for &id in &found {
+        fs::remove_file(marker_path(directory, id))?;
+    }
+    if found.is_empty() { Ok(()) } else { sync_directory(directory) }
+}
+
+fn segment_path(directory: &Path, id: u64) -> PathBuf {
+    directory.join(format!("{id:016x}.wal"))
+}
+
+fn marker_path(directory: &Path, id: u64) -> PathBuf {
+    directory.join(format!("{NEWEST_PREFIX}{id:016x}"))
+}
+
+fn list_markers(directory: &Path) -> io::Result<Vec<u64>> {
+    let mut ids = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        ids.extend(name.to_str().and_then(|name| u64::from_str_radix(name.strip_prefix(NEWEST_PREFIX)?, 16).ok()));
+    }
+    Ok(ids)
+}
+
+impl FileDisk {
+    /// Opens the disk in `directory`, which is created if necessary.
+    pub fn open(directory: impl Into<PathBuf>) -> io::Result<FileDisk> {
+        let directory = directory.into();
+        create_private_directory(&directory)?;
+        for entry in fs::read_dir(&directory)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "tmp") {
+                fs::remove_file(path)?;
+            }
+        }
+        let direct = supports_direct_io(&directory.join("direct.tmp"));
+        sync_directory(&directory)?;
+        Ok(FileDisk {
+            directory,
+            direct,
+            open: BTreeMap::new(),
+            preparing: BTreeMap::new(),
+            freeing: None,
+            flags: Arc::default(),
+            bounce: AlignedBuffer::default(),
+            newest_marker: None,
+            dsync: None,
+        })
+    }
+
+    /// Records the newest segment in `directory`, which must differ from the segment directory.
+    pub fn with_marker_directory(mut self, directory: impl Into<PathBuf>) -> io::Result<FileDisk> {
+        let directory = directory.into();
+        let newest = list_markers(&directory)?.into_iter().max();
+        self.newest_marker = Some((directory, newest));
+        Ok(self)
+    }
+
+    /// Makes writes durable with `O_DSYNC` instead of `fdatasync`. A device that ignores forced unit access then loses synced writes when the
+    /// power fails, so test that first. Fails outside Linux, where the flag need not reach the medium.
+    pub fn with_dsync(mut self) -> io::Result<FileDisk> {
+        if !cfg!(target_os = "linux") {
+            return Err(io::Error::new(ErrorKind::Unsupported, "the log uses O_DSYNC only on Linux: turn the setting off"));
+        }
+        self.dsync.get_or_insert_default();
+        Ok(self)
+    }
+
+    /// Whether the file system supports `O_DIRECT`.
+    pub fn is_direct(&self) -> bool {
+        self.direct
+    }
+
+    fn path(&self, id: u64) -> PathBuf {
+        segment_path(&self.directory, id)
+    }
+
+    /// Performs the deferred write, if any.
+    fn flush_deferred(&mut self) -> io::Result<()> {
+        let Some(dsync) = &mut self.dsync else { return Ok(()) };
+        if dsync.failed {
+            return Err(io::Error::other("an earlier write to the log failed"));
+        }
+        let written = dsync.deferred.take().map_or(Ok(()), |(id, offset)| dsync.persist(&self.directory, self.direct, id, Some(offset)));
+        dsync.failed = written.is_err();
+        written
+    }
+
+    /// Flushes any deferred write to a segment and closes its `O_DSYNC` descriptor, so that nothing refers to its number.
+    fn release(&mut self, id: u64) -> io::Result<()> {
+        if self.dsync.as_ref().and_then(|dsync| dsync.deferred).is_some_and(|(deferred, _)| deferred == id) {
+            self.flush_deferred()?;
+        }
+        if let Some(dsync) = &mut self.dsync {
+            dsync.file.take_if(|(open, _)| *open == id);
+        }
+        Ok(())
+    }
+
+    fn file(&mut self, id: u64) -> io::Result<&File> {
+        use std::collections::btree_map::Entry;
+        match self.open.entry(id) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(entry) => Ok(entry.insert(open_options(self.direct).open(segment_path(&self.directory, id))?)),
+        }
+    }
+}
+
+impl Disk for FileDisk {
+    fn list(&self) -> io::Result<Vec<u64>> {
+        let mut ids = Vec::new();
+        for entry in fs::read_dir(&self.directory)? {
+            let name = entry?.file_name();
+            let digits = name.to_str().and_then(|name| name.strip_suffix(".wal")).filter(|digits| digits.len() == 16);
+            ids.extend(digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()));
+        }
+        Ok(ids)
+    }
+
+    fn create(&mut self, id: u64, bytes: u64) -> io::Result<()> {
+        self.prepare(id, bytes)?;
+        self.poll_ready(id, true).map(drop)
+    }
+
+    fn prepare(&mut self, id: u64, bytes: u64) -> io::Result<()> {
+        let (directory, path, direct) = (self.directory.clone(), self.path(id), self.direct);
+        let flags = Arc::clone(&self.flags);
+        let thread = thread::Builder::new().name("wal-prepare".into());
+        let handle = thread.spawn(move || prepare(&directory, &path, bytes, direct, &flags))?;
+        self.preparing.insert(id, handle);
+        Ok(())
+    }
+
+    fn poll_ready(&mut self, id: u64, wait: bool) -> io::Result<bool> {
+        let Some(handle) = self.preparing.remove(&id) else {
+            return Ok(true);
+        };
+        if !wait && !handle.is_finished() {
+            self.preparing.insert(id, handle);
+            return Ok(false);
+        }
+        self.flags.urgent.store(wait, Ordering::Relaxed);
+        let joined = handle.join();
+        self.flags.urgent.store(false, Ordering::Relaxed);
+        let file = joined.map_err(|_| io::Error::other("the thread that prepares segments panicked"))??;
+        self.open.insert(id, file);
+        Ok(true)
+    }
+
+    fn rename(&mut self, from: u64, to: u64) -> io::Result<()> {
+        self.release(from)?;
+        self.release(to)?;
+        fs::rename(self.path(from), self.path(to))?;
+        if let Some(file) = self.open.remove(&from) {
+            self.open.insert(to, file);
+        }
+        sync_directory(&self.directory)
+    }
+
+    fn remove(&mut self, id: u64) -> io::Result<()> {
+        self.release(id)?;
+        let file = self.open.remove(&id);
+        fs::remove_file(self.path(id))?;
+        sync_directory(&self.directory)?;
+        let previous = self.freeing.take();
+        let free = move || {
+            drop(previous.map(JoinHandle::join));
+            drop(file.map(free_in_steps));
+        };
+        // Without a thread, or after an error, closing the file frees its blocks at once.
+        self.freeing = thread::Builder::new().name("wal-free".into()).spawn(free).ok();
+        Ok(())
+    }
+
+    fn record_newest(&mut self, id: u64) -> io::Result<()> {
+        let Some((directory, newest)) = &mut self.newest_marker else { return Ok(()) };
+        match *newest {
+            Some(previous) if previous == id => return Ok(()),
+            Some(previous) => fs::rename(marker_path(directory, previous), marker_path(directory, id))?,
+            None => drop(create_private_file(&marker_path(directory, id))?),
+        }
+        *newest = Some(id);
+        sync_directory(directory)
+    }
+
+    fn recorded_newest(&self) -> io::Result<Option<u64>> {
+        Ok(self.newest_marker.as_ref().and_then(|(_, newest)| *newest))
+    }
+
+    fn read(&mut self, id: u64, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.flush_deferred()?;
+        if !self.direct || is_aligned(buffer) {
+            return self.file(id)?.read_exact_at(buffer, offset);
+        }
+        let mut bounce = std::mem::take(&mut self.bounce);
+        bounce.resize(buffer.len());
+        let read = self.file(id)?.read_exact_at(bounce.as_mut_slice(), offset);
+        buffer.copy_from_slice(bounce.as_slice());
+        self.bounce = bounce;
+        read
+    }
+
+    fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.flush_deferred()?;
+        if let Some(dsync) = &mut self.dsync {
+            dsync.bytes.resize(0);
+            dsync.bytes.extend_from_slice(bytes);
+            dsync.deferred = Some((id, offset));
+            return Ok(());
+        }
+        if !self.direct || is_aligned(bytes) {
+            return self.file(id)?.write_all_at(bytes, offset);
+        }
+        let mut bounce = std::mem::take(&mut self.bounce);
+        bounce.resize(0);
+        bounce.extend_from_slice(bytes);
+        let written = self.file(id)?.write_all_at(bounce.as_slice(), offset);
+        self.bounce = bounce;
+        written
+    }
+
+    fn sync(&mut self, id: u64) -> io::Result<()> {
+        self.flush_deferred()?;
+        match &mut self.dsync {
+            Some(dsync) => dsync.persist(&self.directory, self.direct, id, None),
+            None => self.file(id)?.sync_data(),
+        }
+    }
+}
+
+impl Drop for FileDisk {
+    /// Waits for the preparing threads, so that none writes into a directory that another process has locked since.
+    fn drop(&mut self) {
+        self.flags.cancelled.store(true, Ordering::Relaxed);
+        for (_, handle) in std::mem::take(&mut self.preparing) {
+            // The result does not matter: an unfinished file was removed, and a finished one is a spare.
+            drop(handle.join());
+        }
+    }
+}
+
+/// Frees the blocks of an unlinked file gradually. On a file system that discards freed blocks, freeing a whole segment would stall every
+/// sync.
+fn free_in_steps(file: File) -> io::Result<()> {
+    for steps in (0..file.metadata()?.len() / FREE_STEP_BYTES).rev() {
+        let started = Instant::now();
+        file.set_len(steps * FREE_STEP_BYTES)?;
+        thread::sleep((2 * started.elapsed()).min(PAUSE_MAX));
+    }
+    Ok(())
+}
+
+/// Creates a zero-filled file under a temporary name, then renames it.
+fn prepare(directory: &Path, path: &Path, bytes: u64, direct: bool, flags: &PrepareFlags) -> io::Result<File> {
+    let temporary = path.with_extension("tmp");
+    let created = write_zeros(&temporary, bytes, direct, flags)
+        .and_then(|file| fs::rename(&temporary, path).map(|()| file))
+        .and_then(|file| sync_directory(directory).map(|()| file));
+    if created.is_err() {
+        // Keep the first error. If the file cannot be removed, the next open removes it.
+        drop(fs::remove_file(&temporary));
+    }
+    created
+}
+
+fn write_zeros(path: &Path, bytes: u64, direct: bool, flags: &PrepareFlags) -> io::Result<File> {
+    let file = open_options(direct).create(true).truncate(true).open(path)?;
+    let mut zeros = AlignedBuffer::default();
+    zeros.resize(ZERO_STEP_BYTES.min(bytes) as usize);
+    let mut offset = 0;
+    while offset < bytes {
+        if flags.cancelled.load(Ordering::Relaxed) {
+            return Err(ErrorKind::Interrupted.into());
+        }
+        let len = ZERO_STEP_BYTES.min(bytes - offset);
+        file.write_all_at(&zeros.as_slice()[..len as usize], offset)?;
+        offset += len;
+        let urgent = flags.urgent.load(Ordering::Relaxed);
+        if !urgent || offset.is_multiple_of(URGENT_ZERO_STEP_BYTES) {
+            let started = Instant::now();
+            file.sync_data()?;
+            if !urgent {
+                thread::sleep(started.elapsed().min(PAUSE_MAX));
+            }
+        }
+    }
+    file.sync_all()?;
+    Ok(file)
+}
+
+fn open_options(direct: bool) -> OpenOptions {
+    let mut options = private_options();
+    options.read(true).write(true);
+    if direct {
+        options.custom_flags(direct_flag());
+    }
+    options
+}
+
+#[cfg(target_os = "linux")]
+fn direct_flag() -> i32 {
+    rustix::fs::OFlags::DIRECT.bits() as i32
+}
+
+#[cfg(not(target_os = "linux"))]
+fn direct_flag() -> i32 {
+    0
+}
+
+/// Whether files beside `path` can be written and read with `O_DIRECT`.
+fn supports_direct_io(path: &Path) -> bool {
+    let mut block = AlignedBuffer::default();
+    block.resize(BLOCK_BYTES);
+    let is_supported = cfg!(target_os = "linux")
+        && open_options(true)
+            .create(true)
+            .truncate(true)
+            .open(path)
+            .is_ok_and(|file| file.write_all_at(block.as_slice(), 0).is_ok() && file.read_exact_at(block.as_mut_slice(), 0).is_ok());
+    // If this fails, the next open removes the file.
+    drop(fs::remove_file(path));
+    is_supported
+}
+
+fn is_aligned(bytes: &[u8]) -> bool {
+    (bytes.as_ptr() as usize).is_multiple_of(BLOCK_BYTES)
+}

@@ -1,0 +1,157 @@
+//! The client side of a connection.
+
+use crate::files::Reloadable;
+use crate::trust::TrustStore;
+use crate::verifiers::{AllowedNames, InsecureServerVerifier, ServerVerifier};
+use crate::{Stream, TlsError, TlsOptions, TlsPolicy, listener};
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsConnector;
+use tower_service::Service;
+
+/// Opens connections, with TLS for `https://` addresses and in plaintext otherwise. The default dialer uses the system's trust store and
+/// presents no certificate.
+#[derive(Debug, Clone, Default)]
+pub struct Dialer(Option<Arc<DialerSettings>>);
+
+impl Dialer {
+    /// Creates a dialer that trusts the CAs in `options` and presents its certificate. It accepts any server if `skip_verification` is set,
+    /// or if `auto` is set without a CA file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the policy is invalid, or a certificate, key or CA file is unusable.
+    pub fn new(options: TlsOptions, rules: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
+        rules.check()?;
+        rules.warn_about_unsupported_suites();
+        Ok(Self(Some(Arc::new(DialerSettings::new(options, rules, skip_verification)?))))
+    }
+
+    /// Returns a connector for tonic endpoints.
+    pub fn connector(&self) -> Connector {
+        Connector(self.clone(), None)
+    }
+
+    /// Returns a connector that [dials](Self::dial) `address`, ignoring the URI that it is given.
+    pub fn connector_to(&self, address: &str) -> Connector {
+        Connector(self.clone(), Some(address.to_owned()))
+    }
+
+    /// Connects to `host:port` or `unix:PATH`, with TLS if the address is prefixed with `https://`.
+    pub async fn dial(&self, address: &str) -> io::Result<Stream> {
+        let Some(path) = crate::unix_path(address) else {
+            return self.clone().connect(crate::url(address).parse().map_err(io::Error::other)?).await;
+        };
+        // A connected Unix socket uses the same system calls as a TCP socket, so it can be wrapped in a `TcpStream`.
+        let socket = OwnedFd::from(UnixStream::connect(path).await?.into_std()?);
+        let stream = TcpStream::from_std(socket.into())?;
+        if !crate::is_tls(address) {
+            return Ok(Stream::Plain(stream));
+        }
+        // etcd names its sockets `HOST:PORT`, and verifies that host.
+        let file = path.rsplit('/').next().unwrap_or(path);
+        self.clone().handshake(file.split_once(':').map_or("localhost", |(host, _)| host).to_owned(), stream).await
+    }
+
+    async fn connect(self, uri: Uri) -> io::Result<Stream> {
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let is_https = uri.scheme_str() == Some("https");
+        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        let stream = TcpStream::connect((host.as_str(), port)).await?;
+        stream.set_nodelay(true)?;
+        if is_https { self.handshake(host, stream).await } else { Ok(Stream::Plain(stream)) }
+    }
+
+    async fn handshake(self, host: String, stream: TcpStream) -> io::Result<Stream> {
+        let configuration = tokio::task::spawn_blocking(move || self.configuration()).await.map_err(io::Error::other)??;
+        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let stream = TlsConnector::from(Arc::new(configuration)).connect(name, stream).await?;
+        Ok(Stream::Tls(Box::new(stream.into())))
+    }
+
+    /// Builds the configuration for one handshake from the current files. May block on file I/O.
+    pub(crate) fn configuration(&self) -> io::Result<ClientConfig> {
+        match &self.0 {
+            Some(settings) => Ok(settings.configuration()),
+            None => Ok(DialerSettings::new(TlsOptions::default(), TlsPolicy::default(), false).map_err(io::Error::other)?.configuration()),
+        }
+    }
+}
+
+/// A tower service that connects to URIs through a [`Dialer`].
+#[derive(Debug, Clone)]
+pub struct Connector(Dialer, Option<String>);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let Self(dialer, address) = self.clone();
+        Box::pin(async move {
+            match address {
+                Some(address) => dialer.dial(&address).await,
+                None => dialer.connect(uri).await,
+            }
+            .map(TokioIo::new)
+        })
+    }
+}
+
+/// A dialer's settings. The CA file reloads separately from the certificate, so that a broken key pair cannot keep a CA trusted.
+#[derive(Debug)]
+struct DialerSettings {
+    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
+    /// `None` skips verification.
+    trust: Option<Reloadable<TrustStore>>,
+    allowed: AllowedNames,
+    certificate: Option<Reloadable<SingleCertAndKey>>,
+}
+
+impl DialerSettings {
+    fn new(options: TlsOptions, rules: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
+        let builder = ClientConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
+        let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
+        let allowed = AllowedNames::new(&options);
+        let skip = skip_verification || (options.auto && options.trusted_ca_file.as_os_str().is_empty());
+        let trust = (!skip).then(|| TrustStore::reloadable(options.trusted_ca_file)).transpose()?;
+        let pairs = [[options.client_cert_file, options.client_key_file], [options.cert_file, options.key_file]];
+        let pair = pairs.into_iter().find(|pair| pair.iter().any(|file| !file.as_os_str().is_empty()));
+        let certificate =
+            pair.map(|pair| Reloadable::new(pair.to_vec(), move || Ok(listener::load_key_pair(&pair[0], &pair[1], &rules)?.into())));
+        Ok(Self { builder, trust, allowed, certificate: certificate.transpose()? })
+    }
+
+    fn configuration(&self) -> ClientConfig {
+        let algorithms = self.builder.crypto_provider().signature_verification_algorithms;
+        let verifier: Arc<dyn ServerCertVerifier> = match &self.trust {
+            Some(trust) => Arc::new(ServerVerifier { trust: trust.get(), allowed: self.allowed.clone(), algorithms }),
+            None => Arc::new(InsecureServerVerifier { algorithms }),
+        };
+        let builder = self.builder.clone().dangerous().with_custom_certificate_verifier(verifier);
+        let mut configuration = match &self.certificate {
+            Some(certificate) => builder.with_client_cert_resolver(certificate.get()),
+            None => builder.with_no_client_auth(),
+        };
+        configuration.alpn_protocols = vec![b"h2".to_vec()];
+        // rustls does not verify the server of a resumed session. etcd's dialers do not resume either.
+        configuration.resumption = Resumption::disabled();
+        configuration
+    }
+}

@@ -1,0 +1,200 @@
+//! The server side of a TLS connection.
+
+use crate::files::{self, Reloadable};
+use crate::revocation::RevokedSerials;
+use crate::trust::TrustStore;
+use crate::verifiers::{AllowedNames, ClientVerifier};
+use crate::{ClientName, Stream, TlsError, TlsOptions, TlsPolicy, certificate_info, pem};
+use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ConfigBuilder, InconsistentKeys, OtherError, ServerConfig, WantsVerifier};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum number of concurrent handshakes per listener. Further connections are closed.
+const HANDSHAKES_MAX: usize = 512;
+
+/// The number of sessions that a listener stores for resumption. The oldest is evicted first.
+const SESSIONS_MAX: usize = 256;
+
+/// The minimum interval between log messages about rejected connections.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A TLS acceptor: a listener's certificate and its rules for verifying clients.
+#[derive(Debug)]
+pub struct ServerTls {
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+    identity: Reloadable<Identity>,
+    verification: Option<ClientVerification>,
+    /// Whether clients are authenticated by the common name of their certificate.
+    authenticates_clients: bool,
+    handshakes_in_flight: AtomicUsize,
+    last_logged_at: Mutex<Option<Instant>>,
+}
+
+/// A listener's certificate and key, and the sessions that were established with them.
+struct Identity {
+    certificate: Arc<SingleCertAndKey>,
+    sessions: Arc<ServerSessionMemoryCache>,
+}
+
+/// The inputs for verifying client certificates. Each file reloads separately, so that a broken one cannot delay a revocation.
+#[derive(Debug)]
+struct ClientVerification {
+    trust: Reloadable<TrustStore>,
+    revoked: Reloadable<RevokedSerials>,
+    allowed: AllowedNames,
+}
+
+impl ServerTls {
+    /// Loads the files and creates the acceptor.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the policy is invalid, or a certificate, key, CA or CRL file is unusable.
+    pub fn new(options: TlsOptions, rules: TlsPolicy) -> Result<Self, TlsError> {
+        rules.check()?;
+        rules.warn_about_unsupported_suites();
+        let builder = ServerConfig::builder_with_provider(rules.provider()).with_protocol_versions(&rules.versions());
+        let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
+        let authenticates_clients = options.client_cert_auth;
+        let verification = if authenticates_clients || !options.trusted_ca_file.as_os_str().is_empty() {
+            let allowed = AllowedNames::new(&options);
+            let trust = TrustStore::reloadable(options.trusted_ca_file)?;
+            let revoked = Reloadable::new(vec![options.crl_file.clone()], move || RevokedSerials::read(&options.crl_file))?;
+            Some(ClientVerification { trust, revoked, allowed })
+        } else {
+            None
+        };
+        let identity = Reloadable::new(vec![options.cert_file.clone(), options.key_file.clone()], move || {
+            let certificate = Arc::new(load_key_pair(&options.cert_file, &options.key_file, &rules)?.into());
+            Ok(Identity { certificate, sessions: ServerSessionMemoryCache::new(SESSIONS_MAX) })
+        })?;
+        Ok(Self {
+            builder,
+            identity,
+            verification,
+            authenticates_clients,
+            handshakes_in_flight: AtomicUsize::new(0),
+            last_logged_at: Mutex::new(None),
+        })
+    }
+
+    /// Performs the handshake, and returns the stream with the client's name if it is authenticated. Logs the reason and returns `None` if
+    /// the client is rejected.
+    pub async fn accept(self: Arc<Self>, stream: TcpStream, from: SocketAddr) -> Option<(Stream, Option<ClientName>)> {
+        let count = self.handshakes_in_flight.fetch_add(1, Ordering::Relaxed);
+        let result =
+            if count < HANDSHAKES_MAX { self.clone().handshake(stream).await } else { Err("too many concurrent handshakes".into()) };
+        self.handshakes_in_flight.fetch_sub(1, Ordering::Relaxed);
+        result.map_err(|reason| self.log_rejection(from, &reason)).ok()
+    }
+
+    async fn handshake(self: Arc<Self>, stream: TcpStream) -> Result<(Stream, Option<ClientName>), String> {
+        let own = self.clone();
+        let loaded = tokio::task::spawn_blocking(move || Arc::new(own.configuration())).await;
+        let configuration = loaded.map_err(|_| "the node is stopping".to_owned())?;
+        let accepting = TlsAcceptor::from(configuration).accept(stream);
+        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await.map_err(|_| "the handshake timed out".to_owned())?;
+        let stream = result.map_err(|error| describe_handshake_error(&error))?;
+        let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).filter(|_| self.authenticates_clients);
+        // A certificate without a common name yields an empty name, which has only anonymous permissions.
+        let name =
+            peer_certificate.map(|peer_certificate| ClientName(certificate_info::common_name(peer_certificate).unwrap_or_default().into()));
+        Ok((Stream::Tls(Box::new(stream.into())), name))
+    }
+
+    /// Builds the configuration for one handshake from the current files. May block on file I/O.
+    pub(crate) fn configuration(&self) -> ServerConfig {
+        let builder = match &self.verification {
+            Some(ClientVerification { trust, revoked, allowed }) => {
+                self.builder.clone().with_client_cert_verifier(Arc::new(ClientVerifier {
+                    trust: trust.get(),
+                    revoked: revoked.get(),
+                    allowed: allowed.clone(),
+                    algorithms: self.builder.crypto_provider().signature_verification_algorithms,
+                }))
+            }
+            None => self.builder.clone().with_no_client_auth(),
+        };
+        let identity = self.identity.get();
+        let mut configuration = builder.with_cert_resolver(identity.certificate.clone());
+        configuration.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if self.verification.is_some() {
+            // rustls does not re-verify the certificate of a resumed session, and renews its tickets, so a session could outlive its chain
+            // forever.
+            configuration.session_storage = Arc::new(NoServerSessionStorage {});
+            configuration.send_tls13_tickets = 0;
+        } else {
+            configuration.session_storage = identity.sessions.clone();
+        }
+        configuration
+    }
+
+    fn log_rejection(&self, from: SocketAddr, reason: &str) {
+        let mut last_logged_at = self.last_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_logged_at.is_none_or(|at| at.elapsed() >= REJECTION_LOG_INTERVAL) {
+            *last_logged_at = Some(Instant::now());
+            tracing::warn!(%from, "rejected a connection: {reason}");
+        }
+    }
+}
+
+/// Turns a handshake error into an actionable message.
+fn describe_handshake_error(error: &std::io::Error) -> String {
+    let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    match tls {
+        Some(rustls::Error::InvalidMessage(_)) => "the client sent plaintext to a TLS port: use an https:// address".into(),
+        Some(rustls::Error::NoCertificatesPresented) => {
+            "the client presented no certificate, but this listener requires one signed by a trusted CA".into()
+        }
+        Some(rustls::Error::AlertReceived(alert)) => {
+            format!(
+                "the client rejected this listener's certificate ({alert:?}): it trusts a different CA, or the host name does not match"
+            )
+        }
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(reason)))) => {
+            format!("invalid client certificate: {reason}")
+        }
+        _ => error.to_string(),
+    }
+}
+
+/// Loads a certificate chain and its private key.
+pub(crate) fn load_key_pair(certificate: &Path, key: &Path, rules: &TlsPolicy) -> Result<CertifiedKey, TlsError> {
+    let present = match (certificate.as_os_str().is_empty(), key.as_os_str().is_empty()) {
+        (true, false) => Some(key),
+        (false, true) => Some(certificate),
+        _ => None,
+    };
+    if let Some(present) = present {
+        return Err(TlsError::HalfAPair { present: present.display().to_string() });
+    }
+    let (mut chain, private_key) = (files::read_certificates("certificate", certificate)?, files::read_key(key)?);
+    let signing_key =
+        rules.provider().key_provider.load_private_key(private_key).map_err(|error| key_mismatch(certificate, key, &error))?;
+    // The certificate that matches the key must be presented first, wherever it is in the file.
+    let public_key = signing_key.public_key();
+    let own = chain.iter().position(|one| public_key.is_none() || pem::public_key_of(one) == public_key);
+    let own = own.ok_or_else(|| key_mismatch(certificate, key, &InconsistentKeys::KeyMismatch.into()))?;
+    chain[..=own].rotate_right(1);
+    if let Some(reason) = certificate_info::validity_error(&chain[0], SystemTime::now()) {
+        tracing::warn!(
+            "warning[C068]: the certificate in {} {reason}, so verification will fail. Replace the file; it is reloaded without a restart",
+            certificate.display()
+        );
+    }
+    drop(public_key);
+    Ok(CertifiedKey::new(chain, signing_key))
+}
+
+fn key_mismatch(certificate: &Path, key: &Path, error: &rustls::Error) -> TlsError {
+    TlsError::KeyMismatch { key: key.into(), certificate: certificate.into(), why: error.to_string() }
+}

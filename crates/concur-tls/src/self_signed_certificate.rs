@@ -1,0 +1,48 @@
+//! Self-signed certificates, which encrypt but do not authenticate.
+
+use crate::{TlsError, certificate_info, files};
+use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+use time::{Duration, OffsetDateTime};
+
+/// Returns the paths of a self-signed certificate for `hosts` and its key, in `directory`. Existing files are reused while they are valid;
+/// otherwise new ones are generated, valid for `years`.
+///
+/// # Errors
+///
+/// Fails if the certificate cannot be generated or written.
+pub fn self_signed(directory: &Path, hosts: &[String], years: u32) -> Result<(PathBuf, PathBuf), TlsError> {
+    let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+    let is_valid = |chain: Vec<_>| chain.first().is_some_and(|first| certificate_info::validity_error(first, SystemTime::now()).is_none());
+    if files::read_certificates("certificate", &certificate).is_ok_and(is_valid) && files::read_key(&key).is_ok() {
+        return Ok((certificate, key));
+    }
+    let generation_error = |error: rcgen::Error| TlsError::Making(error.to_string());
+    let pair = KeyPair::generate().map_err(generation_error)?;
+    let mut parameters = CertificateParams::new(hosts.to_vec()).map_err(generation_error)?;
+    let mut name = DistinguishedName::new();
+    name.push(DnType::OrganizationName, "concur");
+    parameters.distinguished_name = name;
+    let now = OffsetDateTime::now_utc();
+    (parameters.not_before, parameters.not_after) = (now - Duration::hours(1), now + Duration::days(365 * i64::from(years.clamp(1, 100))));
+    parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    let generated = parameters.self_signed(&pair).map_err(generation_error)?;
+    let written = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let written = written
+        .and_then(|()| write_private(&key, pair.serialize_pem().as_bytes()))
+        .and_then(|()| write_private(&certificate, generated.pem().as_bytes()));
+    written.map_err(|source| TlsError::Unreadable { what: "certificate directory", path: directory.into(), source })?;
+    Ok((certificate, key))
+}
+
+/// Atomically replaces a file with one that only its owner can read.
+fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let next = path.with_extension("new");
+    let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    std::fs::rename(&next, path)
+}

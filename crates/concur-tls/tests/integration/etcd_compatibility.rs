@@ -1,0 +1,291 @@
+//! Concur accepts and rejects the same certificates as etcd, in the forms that occur in practice.
+
+use crate::common::{ScratchDir, TestCa, dial, dialer, listen, options};
+use concur_tls::{ClientName, ServerTls, TlsOptions, TlsPolicy, Version};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
+};
+use std::path::{Path, PathBuf};
+use time::{Duration, OffsetDateTime};
+
+type CertAndKeyPaths = (PathBuf, PathBuf);
+
+/// Returns the parameters of a valid certificate for `localhost`, with `change` applied.
+fn parameters(name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
+    let mut parameters = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.not_before = OffsetDateTime::now_utc() - Duration::hours(2);
+    change(&mut parameters);
+    parameters
+}
+
+fn write_pair(scratch: &ScratchDir, file: &str, certificates: &str, key: &KeyPair) -> CertAndKeyPaths {
+    let pair = (scratch.0.join(format!("{file}.crt")), scratch.0.join(format!("{file}.key")));
+    std::fs::write(&pair.0, certificates).unwrap();
+    std::fs::write(&pair.1, key.serialize_pem()).unwrap();
+    pair
+}
+
+/// Writes a self-signed certificate and its key.
+fn self_signed_pair(scratch: &ScratchDir, name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertAndKeyPaths {
+    let key = KeyPair::generate().unwrap();
+    write_pair(scratch, name, &parameters(name, change).self_signed(&key).unwrap().pem(), &key)
+}
+
+/// Writes a CA-signed certificate and its key.
+fn signed_pair(
+    scratch: &ScratchDir,
+    issuer: &Issuer<'_, KeyPair>,
+    name: &str,
+    change: impl FnOnce(&mut CertificateParams),
+) -> CertAndKeyPaths {
+    let key = KeyPair::generate().unwrap();
+    write_pair(scratch, name, &parameters(name, change).signed_by(&key, issuer).unwrap().pem(), &key)
+}
+
+/// Returns options that present `pair`, trust the file `trusted` and require client certificates.
+fn mutual_tls_options(pair: &CertAndKeyPaths, trusted: &Path) -> TlsOptions {
+    TlsOptions { trusted_ca_file: trusted.into(), client_cert_auth: true, ..options(pair, None) }
+}
+
+/// Connects a client to a listener. Returns the authenticated name, or the error if the connection is rejected.
+async fn authenticated_name(server: TlsOptions, client: TlsOptions) -> Result<String, String> {
+    let (address, mut names) = listen(ServerTls::new(server, TlsPolicy::default()).unwrap()).await;
+    dial(&dialer(client), address).await?;
+    let Some(Some(ClientName(name))) = names.recv().await else { panic!("a client without a certificate was accepted") };
+    Ok(name.to_string())
+}
+
+fn fixture_path(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates").join(file)
+}
+
+#[tokio::test]
+async fn one_self_signed_certificate_serves_both_sides() {
+    let scratch = ScratchDir::new("one");
+    let an_hour_ago = OffsetDateTime::now_utc() - Duration::hours(1);
+    let usage = |usage| move |parameters: &mut CertificateParams| parameters.extended_key_usages = vec![usage];
+    let make_ca = |parameters: &mut CertificateParams| parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    for (pair, is_accepted) in [
+        // The first is what `openssl req -x509` generates; the others come from other tools.
+        (self_signed_pair(&scratch, "authority", make_ca), true),
+        (self_signed_pair(&scratch, "plain", |_| ()), true),
+        (self_signed_pair(&scratch, "denies", |parameters| parameters.is_ca = IsCa::ExplicitNoCa), true),
+        (self_signed_pair(&scratch, "any", usage(ExtendedKeyUsagePurpose::Any)), true),
+        (self_signed_pair(&scratch, "server", usage(ExtendedKeyUsagePurpose::ServerAuth)), false),
+        (self_signed_pair(&scratch, "client", usage(ExtendedKeyUsagePurpose::ClientAuth)), false),
+        (self_signed_pair(&scratch, "expired", |parameters| parameters.not_after = an_hour_ago), false),
+    ] {
+        let all = mutual_tls_options(&pair, &pair.0);
+        let name = pair.0.file_stem().unwrap().to_string_lossy().into_owned();
+        let result = authenticated_name(all.clone(), all).await;
+        assert_eq!(result.as_ref().ok(), is_accepted.then_some(&name), "{name}: {result:?}");
+    }
+    let other_host = self_signed_pair(&scratch, "elsewhere", |parameters| {
+        parameters.subject_alt_names = CertificateParams::new(vec!["elsewhere".to_owned()]).unwrap().subject_alt_names;
+    });
+    let error = authenticated_name(mutual_tls_options(&other_host, &other_host.0), mutual_tls_options(&other_host, &other_host.0))
+        .await
+        .expect_err("a server with the wrong host name");
+    assert!(error.contains("not valid for name"), "{error}");
+}
+
+#[tokio::test]
+async fn trusted_non_ca_certificate_cannot_sign_others() {
+    let scratch = ScratchDir::new("no-others");
+    let server = self_signed_pair(&scratch, "server", |_| ());
+    for is_ca in [IsCa::NoCa, IsCa::ExplicitNoCa] {
+        let key = KeyPair::generate().unwrap();
+        let alice = CertifiedIssuer::self_signed(parameters("alice", |parameters| parameters.is_ca = is_ca), key).unwrap();
+        let trusted = scratch.0.join("trusted.pem");
+        std::fs::write(&trusted, alice.pem() + &std::fs::read_to_string(&server.0).unwrap()).unwrap();
+        let forged = signed_pair(&scratch, &alice, "root", |_| ());
+        let own = write_pair(&scratch, "alice", &alice.pem(), alice.key());
+        assert_eq!(
+            authenticated_name(mutual_tls_options(&server, &trusted), mutual_tls_options(&own, &trusted)).await.as_deref(),
+            Ok("alice")
+        );
+        authenticated_name(mutual_tls_options(&server, &trusted), mutual_tls_options(&forged, &trusted))
+            .await
+            .expect_err("a certificate that alice signed");
+        let error = authenticated_name(mutual_tls_options(&forged, &trusted), mutual_tls_options(&own, &trusted))
+            .await
+            .expect_err("a server that alice signed");
+        assert!(error.contains("`CN=alice`") && error.contains("CA:TRUE"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn ca_certificate_is_accepted_as_leaf() {
+    let scratch = ScratchDir::new("calls");
+    let ca = TestCa::new(&scratch.0, "ca");
+    // `openssl req -x509 -CA` generates such certificates.
+    let make_ca = |parameters: &mut CertificateParams| parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let pair = signed_pair(&scratch, &ca.issuer, "sub", make_ca);
+    assert_eq!(
+        authenticated_name(mutual_tls_options(&pair, &ca.file()), mutual_tls_options(&pair, &ca.file())).await.as_deref(),
+        Ok("sub")
+    );
+    let other = TestCa::new(&scratch.0, "other");
+    let forged = signed_pair(&scratch, &other.issuer, "forged", make_ca);
+    authenticated_name(mutual_tls_options(&pair, &ca.file()), TlsOptions { trusted_ca_file: ca.file(), ..options(&forged, None) })
+        .await
+        .expect_err("another's");
+}
+
+#[tokio::test]
+async fn version_1_client_certificates_are_accepted() {
+    let scratch = ScratchDir::new("version-1");
+    let server = self_signed_pair(&scratch, "server", |_| ());
+    let client = (fixture_path("first-version.crt"), fixture_path("first-version.key"));
+    let client = TlsOptions { trusted_ca_file: server.0.clone(), ..options(&client, None) };
+    assert_eq!(
+        authenticated_name(mutual_tls_options(&server, &fixture_path("authority.pem")), client.clone()).await.as_deref(),
+        Ok("first-version")
+    );
+    authenticated_name(mutual_tls_options(&server, &fixture_path("p521-authority.pem")), client)
+        .await
+        .expect_err("a certificate from another CA");
+}
+
+#[tokio::test]
+async fn p521_keys_are_supported() {
+    let pair = |name: &str| (fixture_path(&format!("{name}.crt")), fixture_path(&format!("{name}.key")));
+    for version in [Version::V12, Version::V13] {
+        let rules = TlsPolicy { version_min: version, version_max: version, ..TlsPolicy::default() };
+        for name in ["p521", "p256-by-p521"] {
+            let all = mutual_tls_options(&pair(name), &fixture_path("p521-authority.pem"));
+            let (address, mut names) = listen(ServerTls::new(all.clone(), rules.clone()).unwrap()).await;
+            dial(&dialer(all), address).await.unwrap_or_else(|error| panic!("{name} {version:?}: {error}"));
+            assert_eq!(names.recv().await, Some(Some(ClientName(name.into()))));
+        }
+    }
+}
+
+#[tokio::test]
+async fn last_common_name_wins_and_missing_name_is_empty() {
+    let scratch = ScratchDir::new("common-names");
+    let ca = TestCa::new(&scratch.0, "ca");
+    let server = ca.sign("server", "server", "localhost", 1);
+    // A second common name, given by its OID so that rcgen does not deduplicate it.
+    let second_common_name = || DnType::CustomDnType(vec![2, 5, 4, 3]);
+    let both = signed_pair(&scratch, &ca.issuer, "Users", |parameters| parameters.distinguished_name.push(second_common_name(), "root"));
+    let none = signed_pair(&scratch, &ca.issuer, "none", |parameters| {
+        parameters.distinguished_name.remove(DnType::CommonName);
+    });
+    for (client, name) in [(both, "root"), (none, "")] {
+        assert_eq!(
+            authenticated_name(mutual_tls_options(&server, &ca.file()), mutual_tls_options(&client, &ca.file())).await.as_deref(),
+            Ok(name)
+        );
+    }
+}
+
+#[tokio::test]
+async fn revoked_intermediate_is_rejected() {
+    let scratch = ScratchDir::new("revoked");
+    // The CA's key usage allows signing certificates, but not CRLs.
+    let signing_ca = |parameters: &mut CertificateParams| {
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    };
+    let root = CertifiedIssuer::self_signed(parameters("root", signing_ca), KeyPair::generate().unwrap()).unwrap();
+    let trusted = scratch.0.join("root.pem");
+    std::fs::write(&trusted, root.pem()).unwrap();
+    let server = signed_pair(&scratch, &root, "server", |_| ());
+    let intermediate = |serial: u64| {
+        let change = |parameters: &mut CertificateParams| {
+            signing_ca(parameters);
+            parameters.serial_number = Some(SerialNumber::from(serial));
+        };
+        CertifiedIssuer::signed_by(parameters("between", change), KeyPair::generate().unwrap(), &root).unwrap()
+    };
+    let client = |intermediate: &CertifiedIssuer<'_, KeyPair>, name: &str| {
+        let key = KeyPair::generate().unwrap();
+        let own = parameters(name, |_| ()).signed_by(&key, intermediate).unwrap().pem();
+        mutual_tls_options(&write_pair(&scratch, name, &(own + &intermediate.pem()), &key), &trusted)
+    };
+    let (good, bad) = (client(&intermediate(7), "good"), client(&intermediate(200), "bad"));
+    let now = OffsetDateTime::now_utc();
+    let revoked =
+        RevokedCertParams { serial_number: SerialNumber::from(200), revocation_time: now, reason_code: None, invalidity_date: None };
+    let list = CertificateRevocationListParams {
+        this_update: now - Duration::hours(2),
+        // The CRL has expired.
+        next_update: now - Duration::hours(1),
+        crl_number: SerialNumber::from(1),
+        issuing_distribution_point: None,
+        revoked_certs: vec![revoked],
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    let signer = KeyPair::generate().unwrap();
+    let list = list.signed_by(&Issuer::new(parameters("root", |_| ()), signer)).unwrap();
+    for (file, bytes) in [("list.pem", list.pem().unwrap().into_bytes()), ("list.der", list.der().to_vec())] {
+        let crl_file = scratch.0.join(file);
+        std::fs::write(&crl_file, bytes).unwrap();
+        let server = TlsOptions { crl_file, ..mutual_tls_options(&server, &trusted) };
+        assert_eq!(authenticated_name(server.clone(), good.clone()).await.as_deref(), Ok("good"), "{file}");
+        authenticated_name(server, bad.clone()).await.expect_err("a certificate from a revoked CA");
+    }
+}
+
+#[tokio::test]
+async fn pem_formatting_variants_are_accepted() {
+    let scratch = ScratchDir::new("saved");
+    let root = TestCa::new(&scratch.0, "root");
+    let signing_ca = |parameters: &mut CertificateParams| parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let intermediate = CertifiedIssuer::signed_by(parameters("between", signing_ca), KeyPair::generate().unwrap(), &root.issuer).unwrap();
+    let pair = signed_pair(&scratch, &intermediate, "server", |_| ());
+    let [own, key, ca] = [&pair.0, &pair.1, &root.file()].map(|path| std::fs::read_to_string(path).unwrap());
+    let chain = own + &intermediate.pem();
+    let utf_16 = |text: &str| [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    type Save<'s> = &'s dyn Fn(&str) -> Vec<u8>;
+    let variants: [(&str, Save<'_>); 6] = [
+        ("with a byte-order mark", &|text| format!("\u{feff}{text}").into()),
+        ("with CRLF line endings", &|text| text.replace('\n', "\r\n").into()),
+        ("in UTF-16", &utf_16),
+        ("indented", &|text| text.lines().map(|line| format!("    {line}\n")).collect::<String>().into()),
+        ("with surrounding text", &|text| format!("Bag Attributes\n    friendlyName: x\nsubject=CN = x\n{text}the end").into()),
+        ("with a header", &|text| text.replacen("-----\n", "-----\nComment: made by hand\n\n", 1).into()),
+    ];
+    for (variant, save) in variants {
+        let paths = [("saved.crt", &chain), ("saved.key", &key), ("saved.pem", &ca)].map(|(file, text)| {
+            std::fs::write(scratch.0.join(file), save(text)).unwrap();
+            scratch.0.join(file)
+        });
+        let [certificate, key, trusted] = paths;
+        let all = mutual_tls_options(&(certificate, key), &trusted);
+        assert_eq!(authenticated_name(all.clone(), all).await.as_deref(), Ok("server"), "{variant}");
+    }
+    // One file with the key first and the leaf after its intermediate.
+    let one = scratch.0.join("one.pem");
+    std::fs::write(&one, key + &intermediate.pem() + &chain).unwrap();
+    let all = mutual_tls_options(&(one.clone(), one), &root.file());
+    assert_eq!(authenticated_name(all.clone(), all).await.as_deref(), Ok("server"));
+}
+
+#[test]
+fn unusable_files_are_rejected_with_a_fix() {
+    let scratch = ScratchDir::new("remedy");
+    let pair = self_signed_pair(&scratch, "server", |_| ());
+    let text = std::fs::read_to_string(&pair.0).unwrap();
+    let error_for = |name: &str, bytes: &[u8], as_key: bool| {
+        let path = scratch.0.join(name);
+        std::fs::write(&path, bytes).unwrap();
+        let pair = if as_key { (pair.0.clone(), path) } else { (path, pair.1.clone()) };
+        ServerTls::new(options(&pair, None), TlsPolicy::default()).unwrap_err().to_string()
+    };
+    let encrypted = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let old = b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n-----END RSA PRIVATE KEY-----\n";
+    let der = rcgen::CertificateParams::new(vec![]).unwrap().self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec();
+    for (message, parts) in [
+        (error_for("encrypted.key", encrypted, true), ["C066", "encrypted.key, only an encrypted one", "openssl pkey"]),
+        (error_for("old.key", old, true), ["C066", "old.key, only an encrypted one", "openssl pkey"]),
+        (error_for("server.der", &der, false), ["C066", "server.der, only binary data", "openssl x509 -inform der"]),
+        (error_for("cut.crt", &text.as_bytes()[..text.len() / 2], false), ["C066", "cut.crt", "truncated"]),
+        (error_for("p7.crt", b"-----BEGIN PKCS7-----\nAAAA\n-----END PKCS7-----\n", false), ["C066", "only `PKCS7`", "BEGIN CERTIFICATE"]),
+    ] {
+        assert!(parts.iter().all(|part| message.contains(part)), "{message}");
+    }
+}

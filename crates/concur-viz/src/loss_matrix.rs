@@ -1,0 +1,138 @@
+//! A table of read and write availability after each loss.
+
+use crate::scale::is_drawable;
+use crate::table::{Cell, Table};
+use crate::text::{inline_name, join_with_and};
+use crate::{Palette, Picture, Unit};
+
+/// A table that shows which losses stop reads or writes under each strategy.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LossMatrix {
+    /// The strategies.
+    pub strategies: Vec<String>,
+    /// The losses and their outcomes.
+    pub losses: Vec<Loss>,
+}
+
+/// The loss of one or more regions.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Loss {
+    /// The lost regions, such as "virginia" or "virginia and ohio".
+    pub name: String,
+    /// The outcome for each of [`LossMatrix::strategies`].
+    pub outcomes: Vec<Outcome>,
+}
+
+/// The availability of reads and writes after a loss.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Outcome {
+    /// Whether linearizable reads remain available.
+    pub reads: bool,
+    /// Whether writes remain available.
+    pub writes: bool,
+    /// The pause before both resume, in ms, such as for an election.
+    pub pause_ms: f64,
+}
+
+impl Picture for LossMatrix {
+    fn question(&self) -> String {
+        "Which losses stop reads or writes?".into()
+    }
+
+    fn answer(&self) -> String {
+        let Some(first) = self.strategies.first().filter(|_| !self.losses.is_empty()) else { return "No losses were evaluated.".into() };
+        let stops = |index: usize| {
+            self.losses.iter().filter(move |loss| loss.outcomes.get(index).is_some_and(|outcome| !outcome.writes || !outcome.reads))
+        };
+        let names: Vec<String> = stops(0).take(3).map(|loss| inline_name(&loss.name)).collect();
+        let count = stops(0).count();
+        let mut out = match count {
+            0 => format!("With {}, reads and writes continue after each of these {} losses.", inline_name(first), self.losses.len()),
+            1 => format!("With {}, 1 of {} losses stops reads or writes: {}.", inline_name(first), self.losses.len(), names[0]),
+            2..=3 => format!(
+                "With {}, {count} of {} losses stop reads or writes: {}.",
+                inline_name(first),
+                self.losses.len(),
+                join_with_and(&names)
+            ),
+            _ => {
+                format!("With {}, {count} of {} losses stop reads or writes, such as {}.", inline_name(first), self.losses.len(), names[0])
+            }
+        };
+        let others = (1..self.strategies.len()).map(|index| (index, stops(index).count()));
+        if let Some((index, fewer)) = others.min_by_key(|(_, count)| *count).filter(|(_, fewer)| *fewer < count) {
+            let fewer = if fewer == 0 { "none does".into() } else { format!("only {fewer}") };
+            out += &format!(" With {}, {fewer}.", inline_name(&self.strategies[index]));
+        }
+        out
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.strategies.clone()
+    }
+
+    fn draw(&self, width: u32, _palette: &Palette) -> String {
+        self.table().draw(width, self)
+    }
+
+    fn fragment(&self, palette: &Palette) -> String {
+        self.table().html(palette, self)
+    }
+}
+
+impl LossMatrix {
+    fn table(&self) -> Table {
+        let cell = |loss: &Loss, index: usize| match loss.outcomes.get(index) {
+            Some(outcome) => outcome.cell(&loss.name, &self.strategies[index]),
+            None => Cell { text: "?".into(), shade: "h1", tooltip: "unknown".into() },
+        };
+        let row = |loss: &Loss| (loss.name.clone(), (0..self.strategies.len()).map(|index| cell(loss, index)).collect());
+        let caption = "Reads are linearizable. A time is the pause before reads and writes resume.";
+        Table {
+            corner: "lost".into(),
+            columns: self.strategies.clone(),
+            rows: self.losses.iter().map(row).collect(),
+            caption: caption.into(),
+        }
+    }
+}
+
+impl Outcome {
+    fn cell(&self, loss: &str, strategy: &str) -> Cell {
+        let has_pause = self.pause_ms >= 0.5 && is_drawable(self.pause_ms);
+        let (text, shade) = match (self.reads, self.writes) {
+            (true, true) if has_pause => (Unit::Milliseconds.text(self.pause_ms), "h2"),
+            (true, true) => ("continue".into(), "h0"),
+            (true, false) => ("no writes".into(), "h4"),
+            (false, true) => ("no reads".into(), "h4"),
+            (false, false) => ("stop".into(), "h5"),
+        };
+        let describe = |available: bool| if available { "continue" } else { "stop" };
+        let tooltip = format!("{strategy} without {loss}: reads {}, writes {}", describe(self.reads), describe(self.writes));
+        Cell { text, shade, tooltip }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_names_the_losses_that_stop_writes() {
+        let (available, unavailable) = (Outcome { reads: true, writes: true, pause_ms: 0.0 }, Outcome::default());
+        let loss = |name: &str, outcomes: [Outcome; 2]| Loss { name: name.into(), outcomes: outcomes.into() };
+        let picture = LossMatrix {
+            strategies: vec!["raft".into(), "epaxos".into()],
+            losses: vec![loss("tokyo", [available, available]), loss("virginia", [unavailable, available])],
+        };
+        assert_eq!(picture.answer(), "With raft, 1 of 2 losses stops reads or writes: virginia. With epaxos, none does.");
+    }
+
+    #[test]
+    fn answer_counts_survivable_losses() {
+        let available = Outcome { reads: true, writes: true, pause_ms: 2300.0 };
+        let losses = ["tokyo", "virginia"].map(|name| Loss { name: name.into(), outcomes: vec![available] }).into();
+        let picture = LossMatrix { strategies: vec!["raft".into()], losses };
+        assert_eq!(picture.answer(), "With raft, reads and writes continue after each of these 2 losses.");
+    }
+}

@@ -1,0 +1,274 @@
+//! A comparison of candidates by healthy latency, latency after a failure, and cost.
+
+use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
+use crate::scale::{Scale, ScaleKind, is_drawable};
+use crate::text::{self, TextStyle, inline_name};
+use crate::{Axis, Palette, Picture, Unit};
+
+/// A chart that compares candidates and greys out those that another candidate dominates.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ParetoFront {
+    /// The failure, such as "virginia is lost".
+    pub fear: String,
+    /// The cost metric, such as cross-region bytes per operation.
+    pub cost: Axis,
+    /// The candidates, with the recommended one first.
+    pub candidates: Vec<Candidate>,
+}
+
+/// A candidate deployment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Candidate {
+    /// Its name, such as "epaxos". A name has the same colour throughout a page.
+    pub name: String,
+    /// Further details, such as "5 replicas" or "led from virginia".
+    pub detail: String,
+    /// The mean latency when healthy, in ms.
+    pub now_ms: f64,
+    /// The mean latency after the failure, in ms; infinite if the system is then unavailable.
+    pub after_ms: f64,
+    /// Its cost, in the unit of [`ParetoFront::cost`].
+    pub cost: f64,
+}
+
+/// The line height of small text.
+const LINE_HEIGHT: f64 = 15.0;
+
+/// The maximum number of candidates drawn.
+const CANDIDATES_MAX: usize = 12;
+
+impl Picture for ParetoFront {
+    fn question(&self) -> String {
+        "Which systems are worth considering?".into()
+    }
+
+    fn answer(&self) -> String {
+        let Some((chosen, others)) = self.candidates.split_first() else { return "No system was compared.".into() };
+        let ms = |value: f64| Unit::Milliseconds.text(value);
+        let mut out = match (chosen.now_ms.is_finite(), chosen.after_ms.is_finite()) {
+            (true, true) => {
+                format!(
+                    "With {}, the mean latency is {} when healthy and {} {}.",
+                    self.display_name(chosen),
+                    ms(chosen.now_ms),
+                    ms(chosen.after_ms),
+                    self.failure_clause()
+                )
+            }
+            (true, false) => {
+                format!(
+                    "With {}, the mean latency is {} when healthy; the system is unavailable {}.",
+                    self.display_name(chosen),
+                    ms(chosen.now_ms),
+                    self.failure_clause()
+                )
+            }
+            (false, _) => format!("The latency of {} is unknown.", self.display_name(chosen)),
+        };
+        let mut best = true;
+        let now: fn(&Candidate) -> f64 = |candidate| candidate.now_ms;
+        for (label, value, unit) in [
+            ("Faster when healthy", now, &Unit::Milliseconds),
+            ("Faster after the failure", |candidate| candidate.after_ms, &Unit::Milliseconds),
+            ("Cheaper", |candidate| candidate.cost, &self.cost.unit),
+        ] {
+            let better = others.iter().filter(|other| value(other) < value(chosen) * 0.995);
+            if let Some(other) = better.min_by(|a, b| value(a).total_cmp(&value(b))) {
+                out += &format!(" {label}: {} ({}).", self.display_name(other), unit.text(value(other)));
+                best = false;
+            }
+        }
+        match others.len() {
+            count if count > 1 && best => out += &format!(" None of the other {count} is better in any metric."),
+            1 if best => out += " The other candidate is not better in any metric.",
+            _ => {}
+        }
+        out
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.candidates.iter().take(CANDIDATES_MAX).map(|candidate| candidate.name.clone()).collect()
+    }
+
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        if self.candidates.is_empty() {
+            return draw_placeholder(width, self);
+        }
+        let mut canvas = Canvas::new(width);
+        let shown = &self.candidates[..self.candidates.len().min(CANDIDATES_MAX)];
+        let top = self.draw_legend(&mut canvas);
+        let values = shown.iter().flat_map(|candidate| [candidate.now_ms, candidate.after_ms]);
+        // Leave a margin for the value labels next to the dots.
+        let x = Scale::new(ScaleKind::Linear, values.chain([0.0]), (4.0, canvas.width - 84.0));
+        let mut bottom = top;
+        for (index, candidate) in shown.iter().enumerate() {
+            let y = bottom;
+            let details = self.wrap_details(candidate, canvas.width);
+            bottom += 50.0 + LINE_HEIGHT * details.len() as f64;
+            if index == 0 {
+                canvas.rect("chosen", Rect(0.0, y + 1.0, canvas.width, bottom - 3.0), "");
+            }
+            let is_dominated = shown.iter().any(|other| other.dominates(candidate));
+            let class = if index == 0 {
+                "first"
+            } else if is_dominated {
+                "beaten"
+            } else {
+                "worth"
+            };
+            canvas.open_group(class, "");
+            self.draw_row(&mut canvas, candidate, (y, &details), &x, &palette.class(&candidate.name));
+            canvas.close_group();
+        }
+        if shown.iter().any(|candidate| shown.iter().any(|other| other.dominates(candidate))) {
+            for line in text::wrap(
+                "Grey names are dominated: another candidate is at least as good in every metric.",
+                TextStyle::Muted,
+                canvas.width - 8.0,
+                3,
+            ) {
+                bottom += 17.0;
+                canvas.text(8.0, bottom - 4.0, Anchor::Start, TextStyle::Muted, &line);
+            }
+        }
+        if self.candidates.len() > shown.len() {
+            bottom += 18.0;
+            canvas.text(8.0, bottom - 4.0, Anchor::Start, TextStyle::Muted, &format!("and {} more", self.candidates.len() - shown.len()));
+        }
+        canvas.finish(bottom, self)
+    }
+}
+
+impl ParetoFront {
+    /// Returns the candidate's name, with its details if other candidates share the name.
+    fn display_name(&self, candidate: &Candidate) -> String {
+        let is_unique = self.candidates.iter().filter(|other| other.name == candidate.name).count() == 1;
+        if is_unique || candidate.detail.is_empty() {
+            inline_name(&candidate.name)
+        } else {
+            format!("{} ({})", inline_name(&candidate.name), inline_name(&candidate.detail))
+        }
+    }
+
+    /// Returns a clause such as "when virginia is lost".
+    fn failure_clause(&self) -> String {
+        if self.fear.is_empty() { "after the failure".into() } else { format!("when {}", inline_name(&self.fear)) }
+    }
+
+    /// Draws the legend and returns its bottom edge.
+    fn draw_legend(&self, canvas: &mut Canvas) -> f64 {
+        let (now, after) = ("mean, healthy", self.failure_clause());
+        canvas.circle("dot ink", (12.0, 9.0), 5.0, "");
+        canvas.text(22.0, 13.0, Anchor::Start, TextStyle::Muted, now);
+        let x = 22.0 + text::width(now, TextStyle::Muted) + 22.0;
+        canvas.circle("ring ink", (x, 9.0), 4.5, "");
+        canvas.text(x + 10.0, 13.0, Anchor::Start, TextStyle::Muted, &after);
+        let right = canvas.width - 8.0;
+        // A cost such as "5 replicas" needs no column heading.
+        let is_self_describing = matches!(self.cost.unit, Unit::Of(_)) || self.cost.name.trim().is_empty();
+        if is_self_describing || canvas.text_if_free(right, 13.0, Anchor::End, TextStyle::Muted, &self.cost.name) {
+            return 26.0;
+        }
+        canvas.text(right, 33.0, Anchor::End, TextStyle::Muted, &self.cost.name);
+        44.0
+    }
+
+    /// Formats a candidate's cost for its row.
+    fn format_cost(&self, candidate: &Candidate) -> String {
+        if candidate.cost.is_finite() { self.cost.unit.text(candidate.cost) } else { String::new() }
+    }
+
+    /// Wraps the details into lines of their own if they do not fit next to the name.
+    fn wrap_details(&self, candidate: &Candidate, width: f64) -> Vec<String> {
+        let inline_texts = [
+            (&*candidate.name, TextStyle::Bold),
+            (&*candidate.detail, TextStyle::Muted),
+            (&*self.format_cost(candidate), TextStyle::Muted),
+        ];
+        if inline_texts.iter().map(|(text, style)| text::width(text, *style)).sum::<f64>() + 44.0 <= width {
+            return Vec::new();
+        }
+        text::wrap(&candidate.detail, TextStyle::Muted, width - 16.0, 3)
+    }
+
+    fn draw_row(&self, canvas: &mut Canvas, candidate: &Candidate, (y, details): (f64, &[String]), x: &Scale, class: &str) {
+        let cost = self.format_cost(candidate);
+        let right = canvas.width - 8.0 - text::width(&cost, TextStyle::Muted).min(canvas.width / 2.0);
+        canvas.text_within(canvas.width - 8.0, y + 17.0, Anchor::End, TextStyle::Muted, &cost, canvas.width / 2.0);
+        canvas.name_with_detail(8.0, y + 17.0, &candidate.name, if details.is_empty() { &candidate.detail } else { "" }, right - 20.0);
+        for (index, line) in details.iter().enumerate() {
+            canvas.text(8.0, y + 17.0 + LINE_HEIGHT * (index + 1) as f64, Anchor::Start, TextStyle::Muted, line);
+        }
+
+        let middle = y + 33.0 + LINE_HEIGHT * details.len() as f64;
+        let tooltip = |what: &str, value: f64| format!("{} {what}: {}", candidate.name, Unit::Milliseconds.text(value));
+        if !is_drawable(candidate.now_ms) {
+            canvas.text(8.0, middle + 4.0, Anchor::Start, TextStyle::Muted, "unknown");
+            return;
+        }
+        let (now, after) = (x.position(candidate.now_ms), x.position(candidate.after_ms));
+        let label = Unit::Milliseconds.text(candidate.now_ms);
+        if !is_drawable(candidate.after_ms) {
+            canvas.line(&format!("line lost {class}"), (now, middle), (canvas.width - 84.0, middle));
+            canvas.text(canvas.width - 78.0, middle + 4.0, Anchor::Start, TextStyle::Plain, "stops");
+            canvas.circle(&format!("dot {class}"), (now, middle), 5.5, &tooltip("healthy", candidate.now_ms));
+            if now - 12.0 > text::width(&label, TextStyle::Plain) {
+                canvas.text(now - 10.0, middle + 4.0, Anchor::End, TextStyle::Plain, &label);
+            }
+            return;
+        }
+        canvas.line(&format!("bar {class}"), (now, middle), (after, middle));
+        canvas.circle(&format!("ring {class}"), (after, middle), 5.0, &tooltip(&self.failure_clause(), candidate.after_ms));
+        canvas.circle(&format!("dot {class}"), (now, middle), 5.5, &tooltip("healthy", candidate.now_ms));
+        let (first, last) = (now.min(after), now.max(after));
+        let (first_label, last_label) = (label, Unit::Milliseconds.text(candidate.after_ms));
+        let (first_label, last_label) = if now <= after { (first_label, last_label) } else { (last_label, first_label) };
+        canvas.text(last + 10.0, middle + 4.0, Anchor::Start, TextStyle::Plain, &last_label);
+        if first_label != last_label && first - 12.0 > text::width(&first_label, TextStyle::Plain) {
+            canvas.text(first - 10.0, middle + 4.0, Anchor::End, TextStyle::Plain, &first_label);
+        }
+    }
+}
+
+impl Candidate {
+    /// Returns whether this candidate is at least as good in every metric and better in at least one.
+    fn dominates(&self, other: &Candidate) -> bool {
+        let (own, theirs) = ([self.now_ms, self.after_ms, self.cost], [other.now_ms, other.after_ms, other.cost]);
+        own.iter().zip(&theirs).all(|(a, b)| a <= b) && own.iter().zip(&theirs).any(|(a, b)| a < b)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_names_candidates_that_are_better_in_one_metric() {
+        let candidate =
+            |name: &str, now_ms, after_ms, cost| Candidate { name: name.into(), now_ms, after_ms, cost, ..Candidate::default() };
+        let picture = ParetoFront {
+            fear: "virginia is lost".into(),
+            cost: Axis::new("replicas", Unit::Of("replicas".into())),
+            candidates: vec![
+                candidate("epaxos", 104.0, 152.0, 5.0),
+                candidate("raft", 92.0, f64::INFINITY, 3.0),
+                candidate("mencius", 204.0, 268.0, 5.0),
+            ],
+        };
+        let answer = "With epaxos, the mean latency is 104 ms when healthy and 152 ms when virginia is lost. Faster when healthy: raft (92 ms). Cheaper: raft (3 replicas).";
+        assert_eq!(picture.answer(), answer);
+    }
+
+    #[test]
+    fn answer_reports_when_no_candidate_is_better() {
+        let candidate =
+            |detail: &str, now_ms| Candidate { name: "raft".into(), detail: detail.into(), now_ms, after_ms: f64::INFINITY, cost: 3.0 };
+        let answer = |candidates: &[Candidate]| ParetoFront { candidates: candidates.to_vec(), ..ParetoFront::default() }.answer();
+        let (first, second) = (candidate("in oregon", 70.0), candidate("in tokyo", 70.0));
+        let is_unique = "With raft, the mean latency is 70 ms when healthy; the system is unavailable after the failure.";
+        assert_eq!(answer(std::slice::from_ref(&first)), is_unique);
+        let named = is_unique.replace("raft", "raft (in oregon)");
+        assert_eq!(answer(&[first.clone(), second.clone()]), format!("{named} The other candidate is not better in any metric."));
+        assert_eq!(answer(&[first, second.clone(), second]), format!("{named} None of the other 2 is better in any metric."));
+    }
+}

@@ -1,0 +1,111 @@
+//! A chart of read staleness against latency, by read level and client region.
+
+use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
+use crate::scale::is_drawable;
+use crate::table::ROWS_MAX;
+use crate::text::{TextStyle, inline_name, wrap};
+use crate::{Palette, Picture, Unit};
+
+/// The widths of a level's name and of a number, and the height of a row, in pixels.
+const NAME_WIDTH: f64 = 56.0;
+const NUMBER_WIDTH: f64 = 66.0;
+const ROW_HEIGHT: f64 = 20.0;
+
+/// A chart of the latency that weaker reads save in each region, and of their staleness.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ReadLevels {
+    /// The reads of each region.
+    pub regions: Vec<RegionReads>,
+    /// The source of the numbers.
+    pub caption: String,
+}
+
+/// Read latency and staleness for one region's clients.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RegionReads {
+    /// The region.
+    pub name: String,
+    /// The latency of a strong read, which is never stale.
+    pub strong_ms: f64,
+    /// The latency of a read that the nearest replica serves locally.
+    pub local_ms: f64,
+    /// How long after a write is acknowledged a local read may still miss it.
+    pub stale_ms: f64,
+}
+
+impl Picture for ReadLevels {
+    fn question(&self) -> String {
+        "What do weaker reads save, and what do they miss?".into()
+    }
+
+    fn answer(&self) -> String {
+        let saved = |region: &RegionReads| region.strong_ms - region.local_ms;
+        let finite = self.regions.iter().filter(|region| region.values().into_iter().all(is_drawable));
+        let Some(best) = finite.max_by(|a, b| saved(a).total_cmp(&saved(b))) else { return "No read latencies are known.".into() };
+        if saved(best) <= best.strong_ms * 0.05 {
+            return "Strong reads are about as fast as weaker reads in every region.".into();
+        }
+        let [strong, local, stale] = best.values().map(|ms| Unit::Milliseconds.text(ms));
+        let misses = if best.stale_ms > 0.0 {
+            format!("may miss the writes of the last {stale}")
+        } else {
+            "misses writes only if its replica lags".into()
+        };
+        format!("Clients in {} save most: a weaker read takes {local} instead of {strong}, and {misses}.", inline_name(&best.name))
+    }
+
+    fn draw(&self, width: u32, _palette: &Palette) -> String {
+        if self.regions.is_empty() {
+            return draw_placeholder(width, self);
+        }
+        let mut canvas = Canvas::new(width);
+        let shown = &self.regions[..self.regions.len().min(ROWS_MAX)];
+        let length = |ms: f64| if is_drawable(ms) { ms.max(0.0) } else { 0.0 };
+        let stalest = shown.iter().map(|region| length(region.stale_ms)).fold(0.0, f64::max);
+        let slowest = shown.iter().map(|region| length(region.strong_ms).max(length(region.local_ms))).fold(1e-9, f64::max);
+        // Staleness and latency share one scale.
+        let scale = (canvas.width - NAME_WIDTH - 2.0 * NUMBER_WIDTH) / (stalest + slowest);
+        let zero = NAME_WIDTH + NUMBER_WIDTH + stalest * scale;
+        canvas.text(zero - 6.0, 14.0, Anchor::End, TextStyle::Muted, "staleness");
+        canvas.text(zero + 6.0, 14.0, Anchor::Start, TextStyle::Muted, "latency");
+        let mut y = 16.0;
+        for region in shown {
+            canvas.text(0.0, y + 18.0, Anchor::Start, TextStyle::Bold, &region.name);
+            y += 24.0;
+            for (level, stale_ms, latency_ms) in [("strong", 0.0, region.strong_ms), ("weaker", region.stale_ms, region.local_ms)] {
+                let (left, right) = (zero - length(stale_ms) * scale, zero + length(latency_ms) * scale);
+                let stale = if stale_ms == 0.0 { "0".into() } else { Unit::Milliseconds.text(stale_ms) };
+                canvas.text_within(0.0, y + 14.0, Anchor::Start, TextStyle::Muted, level, NAME_WIDTH);
+                canvas.rect("cell h2", Rect(left, y + 2.0, zero, y + ROW_HEIGHT - 2.0), "staleness");
+                canvas.rect("cell h4", Rect(zero, y + 2.0, right, y + ROW_HEIGHT - 2.0), "latency");
+                canvas.line("axis", (zero, y), (zero, y + ROW_HEIGHT));
+                canvas.text_within(left - 5.0, y + 14.0, Anchor::End, TextStyle::Plain, &stale, NUMBER_WIDTH - 5.0);
+                canvas.text_within(
+                    right + 5.0,
+                    y + 14.0,
+                    Anchor::Start,
+                    TextStyle::Plain,
+                    &Unit::Milliseconds.text(latency_ms),
+                    NUMBER_WIDTH - 5.0,
+                );
+                y += ROW_HEIGHT;
+            }
+        }
+        let caption = match self.regions.len() - shown.len() {
+            0 => self.caption.clone(),
+            more => format!("{} {more} more regions are omitted.", self.caption),
+        };
+        y += 8.0;
+        for line in wrap(&caption, TextStyle::Muted, canvas.width, 12) {
+            y += 17.0;
+            canvas.text(0.0, y, Anchor::Start, TextStyle::Muted, &line);
+        }
+        canvas.finish(y + 8.0, self)
+    }
+}
+
+impl RegionReads {
+    fn values(&self) -> [f64; 3] {
+        [self.strong_ms, self.local_ms, self.stale_ms]
+    }
+}

@@ -1,0 +1,142 @@
+//! A table of latency by strategy and client region.
+
+use crate::scale::is_drawable;
+use crate::table::{Cell, Table};
+use crate::text::inline_name;
+use crate::{Palette, Picture, Row, Unit};
+
+/// A table that shows the mean latency of each region's clients under each strategy.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RegionLatencies {
+    /// The client regions.
+    pub regions: Vec<String>,
+    /// For each strategy, the latency from each region in ms.
+    pub rows: Vec<Row>,
+}
+
+impl Picture for RegionLatencies {
+    fn question(&self) -> String {
+        "What latency does each region see?".into()
+    }
+
+    fn answer(&self) -> String {
+        let Some(first) = self.rows.first() else { return "No latencies were given.".into() };
+        let Some((region, ms)) = self.slowest_region(first) else {
+            return format!("No latencies are known for {}.", inline_name(&first.name));
+        };
+        let mut out =
+            format!("With {}, clients in {} wait longest: {}.", inline_name(&first.name), inline_name(region), Unit::Milliseconds.text(ms));
+        let others = self.rows[1..].iter().filter_map(|row| Some((row, self.slowest_region(row)?)));
+        let Some((row, (region, lowest))) = others.min_by(|a, b| a.1.1.total_cmp(&b.1.1)) else { return out };
+        out += &match lowest {
+            _ if lowest > ms * 1.005 && self.rows.len() == 2 => {
+                format!(" With {}, those in {} do: {}.", inline_name(&row.name), inline_name(region), Unit::Milliseconds.text(lowest))
+            }
+            _ if lowest > ms * 1.005 => {
+                format!(" With any other strategy, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest))
+            }
+            _ if lowest < ms * 0.995 => {
+                format!(
+                    " With {}, no region waits longer than {} ({}).",
+                    inline_name(&row.name),
+                    Unit::Milliseconds.text(lowest),
+                    inline_name(region)
+                )
+            }
+            _ => format!(" With {}, the worst latency is the same.", inline_name(&row.name)),
+        };
+        out
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.rows.iter().map(|row| row.name.clone()).collect()
+    }
+
+    fn draw(&self, width: u32, _palette: &Palette) -> String {
+        self.table().draw(width, self)
+    }
+
+    fn fragment(&self, palette: &Palette) -> String {
+        self.table().html(palette, self)
+    }
+}
+
+impl RegionLatencies {
+    /// Returns the region with the highest latency, and that latency.
+    fn slowest_region(&self, row: &Row) -> Option<(&str, f64)> {
+        let values = self.regions.iter().zip(&row.values).filter(|(_, ms)| is_drawable(**ms));
+        values.max_by(|a, b| a.1.total_cmp(b.1)).map(|(region, ms)| (region.as_str(), *ms))
+    }
+
+    fn table(&self) -> Table {
+        let lowest = self.rows.iter().filter_map(|row| self.slowest_region(row)).map(|(_, ms)| ms).min_by(f64::total_cmp);
+        let rows = self.rows.iter().map(|row| {
+            let mut cells: Vec<Cell> = (0..self.regions.len()).map(|region| self.cell(row, region)).collect();
+            let worst = self.slowest_region(row).map(|(_, ms)| ms);
+            let shade = if worst.is_some() && worst == lowest { "sum best" } else { "sum" };
+            cells.push(Cell { text: worst.map(format_ms).unwrap_or_default(), shade, tooltip: String::new() });
+            (row.name.clone(), cells)
+        });
+        let rows: Vec<_> = rows.collect();
+        if self.regions.is_empty() {
+            return Table::default();
+        }
+        let columns = self.regions.iter().cloned().chain(["worst".into()]).collect();
+        let caption = "Mean latency in milliseconds, by the client's region. Green is the lowest in a region; the stronger the orange, the higher above it.";
+        Table { corner: String::new(), columns, rows, caption: caption.into() }
+    }
+
+    fn cell(&self, row: &Row, region: usize) -> Cell {
+        let Some(ms) = row.values.get(region).copied().filter(|ms| !ms.is_nan()) else {
+            return Cell { text: "?".into(), shade: "h1", tooltip: "unknown".into() };
+        };
+        if !is_drawable(ms) {
+            return Cell { text: "never".into(), shade: "h5", tooltip: "unavailable in this region".into() };
+        }
+        let lowest =
+            self.rows.iter().filter_map(|row| row.values.get(region)).copied().filter(|ms| is_drawable(*ms)).fold(f64::MAX, f64::min);
+        let ratio = if lowest > 0.0 { ms / lowest } else { 1.0 };
+        let shade = match ratio {
+            _ if ratio < 1.02 => "h0",
+            _ if ratio < 1.35 => "h1",
+            _ if ratio < 1.8 => "h2",
+            _ if ratio < 2.5 => "h3",
+            _ if ratio < 4.0 => "h4",
+            _ => "h5",
+        };
+        let tooltip = format!("{} in {}: {}, {ratio:.1} times the lowest", row.name, self.regions[region], Unit::Milliseconds.text(ms));
+        Cell { text: format_ms(ms), shade, tooltip }
+    }
+}
+
+/// Formats milliseconds without the unit.
+fn format_ms(ms: f64) -> String {
+    Unit::Count.text(ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_names_the_slowest_region() {
+        let mut picture = RegionLatencies {
+            regions: vec!["virginia".into(), "tokyo".into()],
+            rows: vec![Row::new("epaxos", [72.0, 152.0]), Row::new("raft", [72.0, 225.0])],
+        };
+        let answer = "With epaxos, clients in tokyo wait longest: 152 ms. With raft, those in tokyo do: 225 ms.";
+        assert_eq!(picture.answer(), answer);
+        picture.rows.swap(0, 1);
+        assert!(picture.answer().ends_with("With epaxos, no region waits longer than 152 ms (tokyo)."), "{}", picture.answer());
+    }
+
+    #[test]
+    fn answer_covers_single_equal_and_unknown_strategies() {
+        let row = |name: &str| Row::new(name, [72.0, 152.0]);
+        let answer = |rows: &[Row]| RegionLatencies { regions: vec!["virginia".into(), "tokyo".into()], rows: rows.to_vec() }.answer();
+        let own = "With raft, clients in tokyo wait longest: 152 ms.";
+        assert_eq!(answer(&[row("raft")]), own);
+        assert_eq!(answer(&[row("raft"), row("paxos")]), format!("{own} With paxos, the worst latency is the same."));
+        assert_eq!(answer(&[Row::new("raft", [f64::NAN])]), "No latencies are known for raft.");
+    }
+}

@@ -1,0 +1,318 @@
+//! A sequence diagram of one write, with replicas side by side and time running downwards.
+
+use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
+use crate::scale::is_drawable;
+use crate::text::{self, TextStyle, inline_name, join_with_and};
+use crate::{Palette, Picture, Unit};
+
+/// A sequence diagram that highlights the critical path of one write.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SequenceDiagram {
+    /// The strategy.
+    pub strategy: String,
+    /// The replicas' names, from left to right.
+    pub replicas: Vec<String>,
+    /// The index in [`replicas`](Self::replicas) of the replica that receives the write and responds to the client.
+    pub client_at: usize,
+    /// The time at which the write arrives, in ms.
+    pub begins_ms: f64,
+    /// The time of the response to the client, in ms.
+    pub answered_ms: Option<f64>,
+    /// The messages sent for the write, in any order.
+    pub messages: Vec<Message>,
+}
+
+/// A message between two replicas.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Message {
+    /// The message type, such as "Accept".
+    pub kind: String,
+    /// The message's contents, shown as a tooltip.
+    pub text: String,
+    /// The sender, as an index into [`SequenceDiagram::replicas`].
+    pub from: usize,
+    /// The receiver, as an index into [`SequenceDiagram::replicas`].
+    pub to: usize,
+    /// The send time, in ms.
+    pub sent_ms: f64,
+    /// The arrival time, in ms; infinite if the message is lost.
+    pub received_ms: f64,
+}
+
+/// The maximum number of messages drawn.
+const MESSAGES_MAX: usize = 300;
+
+impl Picture for SequenceDiagram {
+    fn question(&self) -> String {
+        "What does a write wait for?".into()
+    }
+
+    fn answer(&self) -> String {
+        if self.replicas.is_empty() {
+            return "No write was traced.".into();
+        }
+        let at = inline_name(self.replica_name(self.client_at));
+        let opening = if self.strategy.is_empty() { "A".into() } else { format!("With {}, a", inline_name(&self.strategy)) };
+        let Some(answered) = self.answered_ms.filter(|ms| is_drawable(*ms)) else {
+            return format!("{opening} write in {at} did not complete.");
+        };
+        let duration = Unit::Milliseconds.text(answered - self.begins_ms);
+        let path = self.critical_path();
+        if path.is_empty() {
+            return format!("{opening} write in {at} takes {duration} and waits for no message.");
+        }
+        let hop = |message: &&Message| {
+            let duration = Unit::Milliseconds.text(message.received_ms - message.sent_ms);
+            format!("{} to {} ({duration})", inline_name(&message.kind), inline_name(self.replica_name(message.to)))
+        };
+        let mut hops: Vec<String> = path.iter().take(5).map(hop).collect();
+        if path.len() > hops.len() {
+            hops.push(format!("{} more", path.len() - hops.len()));
+        }
+        let count = if path.len() == 1 { "1 message".into() } else { format!("{} messages in a row", path.len()) };
+        format!("{opening} write in {at} takes {duration}. It waits for {count}: {}.", join_with_and(&hops))
+    }
+
+    fn names(&self) -> Vec<String> {
+        if self.strategy.is_empty() { Vec::new() } else { vec![self.strategy.clone()] }
+    }
+
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        if self.replicas.is_empty() {
+            return draw_placeholder(width, self);
+        }
+        const LEFT_MARGIN: f64 = 52.0;
+        let mut canvas = Canvas::new(width);
+        let slot = (canvas.width - LEFT_MARGIN) / self.replicas.len() as f64;
+        let lifeline_x = |replica: usize| LEFT_MARGIN + slot * (replica as f64 + 0.5);
+        let headers: Vec<Vec<String>> = self.replicas.iter().map(|name| text::wrap(name, TextStyle::Bold, slot - 4.0, 3)).collect();
+        let top = 15.0 * headers.iter().map(Vec::len).max().unwrap_or(0) as f64 + 16.0;
+        let time = CompressedTimeScale::new(self.event_times(), self.answered_ms, top);
+        for (replica, lines) in headers.iter().enumerate() {
+            for (index, line) in lines.iter().rev().enumerate() {
+                canvas.text_within(
+                    lifeline_x(replica),
+                    top - 16.0 - 15.0 * index as f64,
+                    Anchor::Middle,
+                    TextStyle::Bold,
+                    line,
+                    slot - 2.0,
+                );
+            }
+            canvas.line("lane", (lifeline_x(replica), top - 8.0), (lifeline_x(replica), time.bottom() + 10.0));
+        }
+        let path = self.critical_path();
+        self.draw_time_labels(&mut canvas, &time, &path);
+
+        let class = palette.class(&self.strategy);
+        let valid = self.messages.iter().take(MESSAGES_MAX).filter(|message| message.is_valid(self.replicas.len()));
+        let (critical, others): (Vec<&Message>, Vec<&Message>) =
+            valid.partition(|message| path.iter().any(|it| std::ptr::eq(*it, *message)));
+        for message in others {
+            self.draw_arrow(&mut canvas, message, &time, &lifeline_x, "other");
+        }
+        for message in &critical {
+            self.draw_arrow(&mut canvas, message, &time, &lifeline_x, &format!("awaited {class}"));
+        }
+        for message in &critical {
+            draw_label_near_line(
+                &mut canvas,
+                (lifeline_x(message.from), time.at(message.sent_ms)),
+                (lifeline_x(message.to), time.at(message.received_ms)),
+                &message.kind,
+            );
+        }
+        if self.client_at < self.replicas.len() {
+            canvas.circle(
+                &format!("dot {class}"),
+                (lifeline_x(self.client_at), time.at(self.begins_ms)),
+                5.0,
+                "the client's write arrives",
+            );
+            if let Some(answered) = self.answered_ms.filter(|ms| is_drawable(*ms)) {
+                canvas.circle(
+                    &format!("ring {class}"),
+                    (lifeline_x(self.client_at), time.at(answered)),
+                    5.0,
+                    "the client receives the response",
+                );
+            }
+        }
+        canvas.finish(time.bottom() + 16.0, self)
+    }
+}
+
+impl SequenceDiagram {
+    fn replica_name(&self, index: usize) -> &str {
+        self.replicas.get(index).map_or("an unknown replica", String::as_str)
+    }
+
+    /// Returns the chain of messages that the response waited for. Working backwards from the response, each is the last to arrive before
+    /// the next was sent.
+    fn critical_path(&self) -> Vec<&Message> {
+        let Some(mut until) = self.answered_ms else { return Vec::new() };
+        let mut path: Vec<&Message> = Vec::new();
+        let mut at = self.client_at;
+        while until > self.begins_ms {
+            let incoming =
+                self.messages.iter().filter(|message| message.is_valid(self.replicas.len()) && message.to == at && message.from != at);
+            let incoming = incoming.filter(|message| {
+                message.received_ms <= until && message.sent_ms >= self.begins_ms && message.sent_ms < message.received_ms
+            });
+            let Some(last) = incoming.max_by(|a, b| a.received_ms.total_cmp(&b.received_ms)) else { break };
+            path.push(last);
+            (at, until) = (last.from, last.sent_ms);
+        }
+        path.reverse();
+        path
+    }
+
+    /// Returns the times of all drawn events.
+    fn event_times(&self) -> Vec<f64> {
+        let valid = self.messages.iter().take(MESSAGES_MAX).filter(|message| message.is_valid(self.replicas.len()));
+        let times = valid.flat_map(|message| [message.sent_ms, message.received_ms]).chain([self.begins_ms]).chain(self.answered_ms);
+        times.filter(|ms| is_drawable(*ms)).collect()
+    }
+
+    /// Labels the time axis. The write's start, its response and the critical path take priority.
+    fn draw_time_labels(&self, canvas: &mut Canvas, time: &CompressedTimeScale, path: &[&Message]) {
+        let first = [Some(self.begins_ms), self.answered_ms].into_iter().flatten();
+        let others = time.knots.iter().map(|knot| knot.0);
+        for ms in first.chain(path.iter().map(|message| message.received_ms)).chain(others).filter(|ms| is_drawable(*ms)) {
+            let label = Unit::Milliseconds.text(ms - self.begins_ms);
+            let y = time.at(ms);
+            let area = Rect::of_text(0.0, y + 4.0, Anchor::Start, TextStyle::Muted, &label);
+            canvas.text_if_free(area.0, y + 4.0, Anchor::Start, TextStyle::Muted, &label);
+        }
+    }
+
+    fn draw_arrow(
+        &self,
+        canvas: &mut Canvas,
+        message: &Message,
+        time: &CompressedTimeScale,
+        lifeline_x: &dyn Fn(usize) -> f64,
+        class: &str,
+    ) {
+        let lost = !is_drawable(message.received_ms);
+        let from = (lifeline_x(message.from), time.at(message.sent_ms));
+        let completes_write = message.to == self.client_at && Some(message.received_ms) == self.answered_ms;
+        let to = if lost {
+            ((from.0 + lifeline_x(message.to)) / 2.0, from.1 + 16.0)
+        } else {
+            (lifeline_x(message.to), time.at(message.received_ms))
+        };
+        let when =
+            if lost { "is lost".into() } else { format!("takes {}", Unit::Milliseconds.text(message.received_ms - message.sent_ms)) };
+        let text: String = message.text.chars().take(300).collect();
+        let tooltip =
+            format!("{} from {} to {} {when}. {text}", message.kind, self.replica_name(message.from), self.replica_name(message.to));
+        canvas.open_group(&format!("message {class}"), tooltip.trim_end());
+        let (x, y) = (to.0 - from.0, to.1 - from.1);
+        let length = x.hypot(y);
+        // Stop short of the ring that marks the response.
+        let to = if completes_write && length > 16.0 { (to.0 - 6.0 * x / length, to.1 - 6.0 * y / length) } else { to };
+        canvas.line("reach", from, to);
+        canvas.line(if lost { "way lost" } else { "way" }, from, to);
+        if length > 8.0 {
+            let (x, y) = (x / length, y / length);
+            let side = |sign: f64| (to.0 - 8.0 * x - sign * 3.2 * y, to.1 - 8.0 * y + sign * 3.2 * x);
+            canvas.path("head", &[to, side(1.0), side(-1.0)], "");
+        }
+        canvas.close_group();
+    }
+}
+
+impl Message {
+    /// Returns whether both replicas exist and the timestamps are consistent.
+    fn is_valid(&self, replicas: usize) -> bool {
+        self.from < replicas && self.to < replicas && is_drawable(self.sent_ms) && self.received_ms >= self.sent_ms
+    }
+}
+
+/// Draws a label near the midpoint of a line, where it overlaps no other.
+fn draw_label_near_line(canvas: &mut Canvas, from: (f64, f64), to: (f64, f64), text: &str) {
+    let (x, y) = ((from.0 + to.0) / 2.0, (from.1 + to.1) / 2.0);
+    let slope = (to.1 - from.1).abs() / (to.0 - from.0).abs().max(1.0);
+    // Prefer a position above a flat line and beside a steep one.
+    let (above, side) = (slope * text::width(text, TextStyle::Plain) / 2.0 + 5.0, 5.0 / slope.max(0.1) + 7.0);
+    let places = [(x, y - above, Anchor::Middle), (x, y + above + 8.0, Anchor::Middle)];
+    let sides = [(x + side, y + 4.0, Anchor::Start), (x - side, y + 4.0, Anchor::End)];
+    let order = if above < 26.0 { [places, sides] } else { [sides, places] };
+    let _ = order.concat().into_iter().any(|(x, y, anchor)| canvas.text_if_free(x, y, anchor, TextStyle::Plain, text));
+}
+
+/// A vertical time scale that compresses long intervals without events.
+struct CompressedTimeScale {
+    /// Event times and their y coordinates.
+    knots: Vec<(f64, f64)>,
+}
+
+impl CompressedTimeScale {
+    fn new(mut times: Vec<f64>, answered: Option<f64>, top: f64) -> Self {
+        const HEIGHT: f64 = 420.0;
+        const SPAN_MAX: f64 = 72.0;
+        times.sort_by(f64::total_cmp);
+        times.dedup();
+        let total_ms = (times.last().copied().unwrap_or(0.0) - times.first().copied().unwrap_or(0.0)).max(1e-9);
+        // Events after the response get less space.
+        let weight = |at: f64| if answered.is_some_and(|answered| at >= answered) { 0.4 } else { 1.0 };
+        let spans: Vec<f64> =
+            times.windows(2).map(|pair| ((pair[1] - pair[0]) / total_ms * HEIGHT).min(SPAN_MAX) * weight(pair[0])).collect();
+        let mut y = top;
+        let mut knots = vec![(times.first().copied().unwrap_or(0.0), y)];
+        for (at, span) in times.iter().skip(1).zip(spans) {
+            y += span;
+            knots.push((*at, y));
+        }
+        Self { knots }
+    }
+
+    fn at(&self, ms: f64) -> f64 {
+        let next = self.knots.partition_point(|knot| knot.0 < ms);
+        self.knots.get(next).map_or(self.bottom(), |knot| knot.1)
+    }
+
+    fn bottom(&self) -> f64 {
+        self.knots.last().map_or(0.0, |knot| knot.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_follows_the_critical_path() {
+        let message = |kind: &str, from, to, sent_ms, received_ms| Message {
+            kind: kind.into(),
+            from,
+            to,
+            sent_ms,
+            received_ms,
+            ..Message::default()
+        };
+        let picture = SequenceDiagram {
+            strategy: "raft".into(),
+            replicas: ["virginia", "oregon", "tokyo"].map(String::from).into(),
+            client_at: 0,
+            begins_ms: 1000.0,
+            answered_ms: Some(1072.0),
+            messages: vec![
+                message("Append", 0, 1, 1000.0, 1036.0),
+                message("Append", 0, 2, 1000.0, 1076.0),
+                message("Appended", 1, 0, 1036.0, 1072.0),
+                message("Appended", 2, 0, 1076.0, 1152.0),
+            ],
+        };
+        let answer = "With raft, a write in virginia takes 72 ms. It waits for 2 messages in a row: Append to oregon (36 ms) and Appended to virginia (36 ms).";
+        assert_eq!(picture.answer(), answer);
+    }
+
+    #[test]
+    fn answer_covers_local_and_incomplete_writes() {
+        let local = SequenceDiagram { replicas: vec!["oregon".into()], answered_ms: Some(0.2), ..SequenceDiagram::default() };
+        assert_eq!(local.answer(), "A write in oregon takes 0.2 ms and waits for no message.");
+        assert_eq!(SequenceDiagram { answered_ms: None, ..local }.answer(), "A write in oregon did not complete.");
+    }
+}

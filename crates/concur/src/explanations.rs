@@ -1,0 +1,351 @@
+//! The long explanation of each diagnostic code, as printed by `concur explain`.
+
+/// The explanation of a diagnostic code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Explanation {
+    /// The code, such as `C020`.
+    pub code: &'static str,
+    /// A short title.
+    pub title: &'static str,
+    /// The full explanation.
+    pub text: &'static str,
+}
+
+/// Returns the explanation of a code. The lookup is case-insensitive.
+pub fn explain(code: &str) -> Option<&'static Explanation> {
+    EXPLANATIONS.iter().find(|e| e.code.eq_ignore_ascii_case(code))
+}
+
+/// Returns all explanations, sorted by code.
+pub fn explanations() -> &'static [Explanation] {
+    EXPLANATIONS
+}
+
+const fn entry(code: &'static str, title: &'static str, text: &'static str) -> Explanation {
+    Explanation { code, title, text }
+}
+
+const EXPLANATIONS: &[Explanation] = &[
+    entry(
+        "C001",
+        "invalid TOML",
+        "The file is not valid TOML (toml.io) at this location. Common causes are a string with missing or typographic quotation marks, a \
+         duplicate key, and `[table]` where a list needs `[[table]]`. Concur parses as much of the rest of the file as it can.",
+    ),
+    entry(
+        "C002",
+        "unknown key",
+        "Concur rejects unknown keys instead of ignoring them, so that a misspelt limit or timeout does not silently keep its default.",
+    ),
+    entry(
+        "C003",
+        "duration without a unit",
+        "A duration is a string with a number and a unit: ns, us, ms, s, min or h. A bare number is rejected in a file, because etcd's \
+         flags read it as milliseconds and most other programs as seconds.",
+    ),
+    entry("C004", "invalid value", "The value has the wrong type for the key, or is not one of the key's allowed values."),
+    entry(
+        "C005",
+        "unknown strategy",
+        "`decision_making` must name a registered strategy. `concur strategies` lists them, with their ordering, quorums, message delays \
+         and read paths.",
+    ),
+    entry("C006", "missing key", "The key is required and has no default. For example, a member needs a name and a peer address."),
+    entry(
+        "C007",
+        "empty file",
+        "An empty file describes three members on free local ports, which is fine for a test. It is also the typical result of a failed \
+         export.",
+    ),
+    entry(
+        "C010",
+        "quorum_size does not match the members",
+        "`quorum_size` is the number of voters. Every listed member is a voter, so the two numbers must agree. Remove `quorum_size` if \
+         you list the members.",
+    ),
+    entry(
+        "C011",
+        "duplicate member name",
+        "Peers and data directories identify a member by its name. Two processes with the same name would cast the same vote twice, which \
+         would allow two majorities to disagree.",
+    ),
+    entry("C012", "duplicate address", "Only one process can listen on a given port, and peers connect to the address in the member list."),
+    entry(
+        "C013",
+        "invalid address",
+        "An address is `host:port`, optionally prefixed with `http://` or `https://`. The host is a name, an IPv4 address, or an IPv6 \
+         address in brackets.",
+    ),
+    entry(
+        "C014",
+        "unknown region",
+        "Every region needs a `[regions.NAME]` table, even an empty one, so that a misspelt name is not treated as a new region.",
+    ),
+    entry(
+        "C015",
+        "unknown member in a namespace",
+        "A namespace lists its voters by name. An unknown name would enlarge every quorum by a vote that no member casts.",
+    ),
+    entry(
+        "C016",
+        "duplicate namespace",
+        "Each namespace is a consensus group with its own log, and requests select it by name. The namespace `default` always exists.",
+    ),
+    entry(
+        "C017",
+        "invalid name",
+        "Names are used in directory names, metric labels and URLs, so they may contain only letters, digits, `-`, `_` and `.`, up to 64 \
+         characters. Member names are often host names: they may have up to 253 characters, and may also contain `@` and `:`.",
+    ),
+    entry(
+        "C018",
+        "unknown or duplicate preferred leader",
+        "`lead` lists regions and members by name, in order of preference. Each name must exist and may appear only once.",
+    ),
+    entry(
+        "C020",
+        "quorums do not intersect",
+        "Every quorum for elections and reads (`prepare`) must share a member with every quorum for writes (`accept`). If two are \
+         disjoint, both sides of a network partition can make progress, and their histories diverge. With N voters, prepare + accept must \
+         exceed N (Howard, Malkhi and Spiegelman 2016). In protocols that elect one leader per term, any two `prepare` quorums must also \
+         intersect. The message shows two disjoint quorums.",
+    ),
+    entry("C021", "quorum size out of range", "A quorum size must be between 1 and the number of voters."),
+    entry(
+        "C022",
+        "quorum size unsupported by the strategy",
+        "A strategy that commits in one round trip must be able to determine, from the voters that survive a crash, which commands may \
+         have been committed. That requires larger quorums: ⌈3N/4⌉ in Fast Paxos, or 4 of 5. `concur strategies` shows the sizes for each \
+         strategy. The quorum sizes of EPaxos are proved together for each number of voters, and are not configurable.",
+    ),
+    entry(
+        "C023",
+        "even number of voters",
+        "A majority of four is three, so four voters tolerate one failure, the same as three. The fourth voter only adds a machine that \
+         can fail and a vote to wait for.",
+    ),
+    entry(
+        "C024",
+        "weights unsupported by the strategy",
+        "Weights require a quorum rule that is a plain sum of votes. Strategies that commit in one round trip are proved only for equal \
+         votes.",
+    ),
+    entry(
+        "C025",
+        "weight out of range",
+        "Every listed member is a voter and needs a positive weight. To add a non-voting member, a learner (observer), use `concur member \
+         add --observer`.",
+    ),
+    entry("C026", "single voter", "A single voter is durable and fine for development, but tolerates no failures."),
+    entry(
+        "C027",
+        "too many voters",
+        "Every write is sent to every voter, so the leader's work grows with the number of voters. Seven voters tolerate three failures.",
+    ),
+    entry(
+        "C028",
+        "quorum sizes combined with weights",
+        "`[quorums]` defines quorums by member count, and weights define them by votes. A system can use only one of the two.",
+    ),
+    entry(
+        "C029",
+        "one member is a majority",
+        "A member with more than half of all votes commits alone. The other votes never matter, and the system is unavailable without \
+         that member.",
+    ),
+    entry(
+        "C030",
+        "region loss not tolerated",
+        "To survive the loss of a region, the remaining voters must still form a quorum. With two regions, one always holds at least half \
+         of the votes, so losing it stops the system. Three regions with evenly spread votes survive any single loss; one voter in the \
+         third region is enough. Like every voter, it holds a full copy of the data.",
+    ),
+    entry(
+        "C031",
+        "voter outside the jurisdiction",
+        "Every voter has a full copy of the data. All voters of a namespace with a `jurisdiction` must be in regions of that jurisdiction. \
+       A region without a `jurisdiction` belongs to none.",
+    ),
+    entry(
+        "C032",
+        "latency goal below the round trip",
+        "A write is acknowledged only after a quorum has responded. The round trip to the nearest quorum is therefore a lower bound for \
+         every strategy and configuration.",
+    ),
+    entry(
+        "C033",
+        "invalid link",
+        "Each `[[link]]` gives the round trip between two regions, or within one. Each region must be an AWS, Google Cloud or Azure \
+         region, or be named under `[regions]`, `[clients]` or `[candidates]`.",
+    ),
+    entry(
+        "C034",
+        "missing round trips",
+        "Predictions need the round trips between the regions of all members. Round trips between cloud regions are built in. Within a \
+         region, the round trip is 0 unless a `[[link]]` sets it.",
+    ),
+    entry(
+        "C035",
+        "strategy misses the latency goal",
+        "A quorum could respond in time, but with this strategy a write must also travel to the leader. A leaderless strategy, or a \
+         leader in another region, may meet the goal.",
+    ),
+    entry(
+        "C036",
+        "quorum of one voter",
+        "With `accept = 1`, a write is acknowledged once it is on one disk. With `prepare = 1`, a single voter determines what was \
+         committed. Both are correct if the other phase requires all voters. However, a write that is on only one disk is lost with that \
+         disk, and a member that restarts from an old copy of its disk can proceed alone: the other members reject it only once they \
+         connect.",
+    ),
+    entry(
+        "C037",
+        "goal cannot be checked",
+        "`write_latency` can be checked only if the round trips between all members are known, either from `[[link]]` tables or because \
+         the members are in several AWS, Google Cloud or Azure regions.",
+    ),
+    entry(
+        "C040",
+        "heartbeat interval not below the election timeout",
+        "A follower starts an election when it has received nothing from the leader for one election timeout. The timeout must span \
+         several heartbeats; ten is typical.",
+    ),
+    entry(
+        "C041",
+        "election timeout too short for the round trip",
+        "An election takes about two round trips. With a timeout below one round trip, no election can succeed. Below about five, jitter \
+         triggers spurious elections.",
+    ),
+    entry(
+        "C042",
+        "zero limit or timeout",
+        "With a limit or timeout of zero, no request could be served. Remove the key to use the default.",
+    ),
+    entry(
+        "C043",
+        "too few heartbeats per election timeout",
+        "With fewer than three heartbeats per election timeout, one lost message can trigger an election although the leader is healthy.",
+    ),
+    entry(
+        "C044",
+        "request size limit too high",
+        "Each request is sent whole to every voter, and blocks the messages behind it. Keep large objects in an object store, and store \
+         only their names here.",
+    ),
+    entry("C045", "duration too long", "A timeout, round trip or goal cannot be longer than a year. The usual cause is a wrong unit."),
+    entry(
+        "C050",
+        "etcd API on a per-key namespace",
+        "The etcd API has one revision for the whole store, and every write increments it. In a namespace ordered per key, writes to \
+       different keys are not ordered, so there is no such revision.",
+    ),
+    entry(
+        "C051",
+        "per-key order with a totally ordered strategy",
+        "This strategy orders all commands in one log, so `per-key` only removes the namespace's global revision.",
+    ),
+    entry(
+        "C052",
+        "unknown namespace",
+        "`[etcd] namespace` selects the namespace that the etcd API serves: `default`, or one defined under `[[namespace]]`.",
+    ),
+    entry(
+        "C053",
+        "preferred leader has no effect",
+        "`lead` lists the preferred leaders. It has no effect with a leaderless strategy, or for a region without members.",
+    ),
+    entry(
+        "C060",
+        "non-loopback listener without TLS",
+        "Without TLS, a listener that other machines can reach transfers data and votes unencrypted, and accepts them from anyone. Use \
+         `https://` addresses with certificates (`--cert-file`, `--key-file`, `--trusted-ca-file` and their `--peer-` variants, or \
+         `[security]` in a file). Set `insecure = true` (or `--insecure`) only if the network is trusted.",
+    ),
+    entry(
+        "C061",
+        "data directory belongs to another system",
+        "A data directory records its cluster, its member and the membership in which it voted. With a different member list, its votes \
+         would count towards quorums that may not intersect the old ones. Correct the list, or start with an empty directory.",
+    ),
+    entry("C062", "unknown member", "The node's name (`--name`) must match a listed member."),
+    entry(
+        "C063",
+        "cannot join the cluster",
+        "A node that joins a cluster without data (`--initial-cluster-state existing`) requests the configuration from the members. \
+         Either no member responded, or none lists this node. Run `concur member add` first, and check the addresses.",
+    ),
+    entry(
+        "C064",
+        "TLS without certificates",
+        "A listener on an `https://` address needs a certificate and its key: set `--cert-file` and `--key-file`, or `--peer-cert-file` \
+         and `--peer-key-file` for peers. `--auto-tls` and `--peer-auto-tls` generate a self-signed certificate instead, which encrypts \
+         but does not authenticate. `--trusted-ca-file` and `--peer-trusted-ca-file` set the CAs that verify client certificates; on a \
+         client, `--cacert` sets the CAs that verify servers.",
+    ),
+    entry(
+        "C065",
+        "cannot read a certificate or key file",
+        "The path is wrong, or the user that runs the node lacks permission to read the file. Keys are usually readable only by their \
+         owner.",
+    ),
+    entry(
+        "C066",
+        "no certificate or key in the file",
+        "Files must be in PEM format: text with lines such as `-----BEGIN CERTIFICATE-----`. Convert a DER file with `openssl x509 \
+         -inform der`, and decrypt an encrypted key with `openssl pkey`.",
+    ),
+    entry(
+        "C067",
+        "key does not match the certificate",
+        "The key does not match the certificate, so every handshake would fail. For a matching pair, `openssl x509 -noout -pubkey -in \
+         CERT` and `openssl pkey -pubout -in KEY` print the same text.",
+    ),
+    entry(
+        "C068",
+        "certificate expired or not yet valid",
+        "Clients and peers reject a certificate outside its validity period. Replace the file: nodes reload it at the next handshake, so \
+         no restart is needed. A wrong clock has the same effect.",
+    ),
+    entry(
+        "C069",
+        "unsupported cipher suite or TLS version",
+        "Concur supports TLS 1.2 and 1.3, with the cipher suites that provide authenticated encryption and forward secrecy. The other \
+         suites that etcd accepts are ignored with a warning.",
+    ),
+    entry(
+        "C070",
+        "invalid token or password options",
+        "`--auth-token` must be `simple`, or `jwt` with a sign-method and key files. `--bcrypt-cost` must be between 4 and 31.",
+    ),
+    entry(
+        "C071",
+        "data directory belongs to etcd",
+        "A node does not read etcd's files, so in an etcd data directory it would serve an empty store. Stop etcd cleanly, import its \
+         data with `concur import etcd DIR --data-dir NEW`, and start the node on NEW. Directories above or inside etcd's are also \
+         rejected; for a new store, choose a separate directory.",
+    ),
+    entry(
+        "C080",
+        "invalid failure scenario",
+        "Each `[[failure]]` must name exactly one fault: regions that fail together (`lose`), a partition between two regions (`cut`), or \
+         a region whose machines or disks are ten times slower (`slow`, `slow_disk`).",
+    ),
+    entry(
+        "C081",
+        "region without round trips",
+        "`concur lab` has built-in round trips between AWS, Google Cloud and Azure regions. For other sites, give each pair of regions a \
+         `[[link]]` with a `round_trip`, or pass a table with `--topology`.",
+    ),
+    entry(
+        "C082",
+        "no candidate meets the constraints",
+        "No placement of the allowed strategies satisfies the goals, the jurisdictions and the failure scenarios together. The message \
+         gives the best achievable value. Allow more regions, replicas or strategies under `[candidates]`, or relax a goal.",
+    ),
+    entry(
+        "C083",
+        "scenario exceeds a limit",
+        "The workload exceeds the capacity of every candidate, or the scenario has more regions, placements, namespaces or failures than \
+         the lab can compare in about a minute. The message gives the limit.",
+    ),
+];

@@ -1,0 +1,245 @@
+//! Starts all members of a system in this process.
+//!
+//! Each member has its own thread and runtime, so a cluster is independent of the caller's runtime, and handles work from any runtime.
+
+#[cfg(not(feature = "serve"))]
+use crate::cluster::MemberTransport;
+use crate::cluster::{Cluster, OpenNode, TempDir, start_member};
+use crate::{Member, Namespace, Network, Order, PeerManagement, System};
+use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
+use concur_kv::{Kv, Retention};
+use concur_network::Volume;
+#[cfg(not(feature = "serve"))]
+use concur_server::node::PeerTransport;
+use concur_server::node::{GroupOptions, Node, NodeError, NodeMember, NodeOptions, group_id};
+#[cfg(feature = "serve")]
+use concur_server::offline::OfflineError;
+use concur_server::watch::HubLimits;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The error for a system that cannot start, or a member that failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The system failed validation.
+    #[error(transparent)]
+    Invalid(#[from] crate::ValidationError),
+    /// No member has the requested name.
+    #[error("error[C062]: unknown member `{name}`: the members are {members}")]
+    NoSuchMember {
+        /// The requested name.
+        name: String,
+        /// The names of the members.
+        members: String,
+    },
+    /// A standalone member has no peer address.
+    #[error("error[C006]: the member `{name}` has no peer address, so the other members cannot reach it: set `peer`")]
+    NoAddress {
+        /// The member's name.
+        name: String,
+    },
+    /// A node failed to start, or failed while running.
+    #[error("{name}: {error}")]
+    Node {
+        /// The member's name.
+        name: String,
+        /// The cause.
+        error: NodeError,
+    },
+    /// A data directory cannot be created.
+    #[cfg(feature = "serve")]
+    #[error(transparent)]
+    Offline(#[from] OfflineError),
+    /// An I/O operation failed.
+    #[error("{what}: {source}")]
+    Io {
+        /// The operation that failed.
+        what: String,
+        /// The underlying error.
+        source: std::io::Error,
+    },
+}
+
+/// The log segment size of in-process members. It is small because they are numerous and short-lived.
+const IN_PROCESS_SEGMENT_BYTES: u64 = 4 << 20;
+const STANDALONE_SEGMENT_BYTES: u64 = 32 << 20;
+/// The disk space reserved for when the disk fills up.
+const RESERVE_BYTES: u64 = 32 << 20;
+
+/// How long a leaderless group runs without an absent voter before demoting it. The voter is promoted again when it returns.
+const ABSENCE_MAX: Duration = Duration::from_secs(60);
+
+impl System {
+    /// Runs all members in this process, with a key-value store in each namespace.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::Invalid`] if the system fails validation, and [`RunError::Node`] or [`RunError::Io`] if a member cannot start.
+    pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
+        let quota_bytes = self.limits.quota_bytes;
+        self.start_all(Arc::new(move |options, wires| Node::open_store(options, quota_bytes, wires))).await
+    }
+
+    /// Runs all members in this process. `factory` receives a namespace's name and creates its state machine.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`System::concur`].
+    pub async fn concur_with<M, F>(&self, factory: F) -> Result<Cluster<M>, RunError>
+    where
+        M: StateMachine,
+        F: Fn(&str) -> M + Send + Sync + 'static,
+    {
+        self.start_all(Arc::new(move |options, wires| Node::open(options, wires, |group| factory(&group.name)))).await
+    }
+
+    /// Returns the node options of the member `name`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::NoSuchMember`] if no member has that name.
+    pub fn node_options(&self, name: &str) -> Result<NodeOptions, RunError> {
+        let members = self.numbered_members();
+        let me = members.iter().position(|member| member.name == name).ok_or_else(|| {
+            let members = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+            RunError::NoSuchMember { name: name.into(), members }
+        })?;
+        let data_dir = self.data_dir_of(name);
+        Ok(NodeOptions {
+            cluster_token: self.cluster_token.clone(),
+            members: members.into_iter().map(node_member).collect(),
+            me: ReplicaId(me as u8),
+            joins: false,
+            described_once: false,
+            dynamic: self.peer_management == PeerManagement::Dynamic,
+            strategies: concur_decision::find,
+            lead: self.lead.clone(),
+            absence_max: (self.peer_management == PeerManagement::Dynamic).then_some(ABSENCE_MAX),
+            data_dir,
+            groups: self.groups(),
+            etcd_group: self.etcd_group(),
+            heartbeat: self.timeouts.heartbeat,
+            election: self.timeouts.election,
+            request_time_max: self.timeouts.request,
+            stop_time_max: self.timeouts.stop,
+            request_bytes_max: self.limits.request_bytes_max,
+            batch_bytes_max: self.limits.batch_bytes_max,
+            batches_in_flight_max: self.limits.batches_in_flight_max,
+            pending_commands_max: self.limits.pending_commands_max,
+            retained_bytes_max: self.limits.retained_bytes_max,
+            value_cache_bytes: self.limits.value_cache_bytes,
+            checkpoint_bytes: self.limits.checkpoint_bytes,
+            segment_bytes: STANDALONE_SEGMENT_BYTES,
+            log_dsync: false,
+            reserve_bytes: RESERVE_BYTES,
+            retention: Retention::Everything,
+            #[cfg(feature = "serve")]
+            dialer: concur_tls::Dialer::default(),
+            #[cfg(feature = "serve")]
+            distances: std::collections::BTreeMap::new(),
+            #[cfg(feature = "serve")]
+            http: concur_server::HttpRules::default(),
+            #[cfg(feature = "serve")]
+            serve: concur_server::serve::ServeLimits::default(),
+            txn_ops_max: concur_kv::TXN_OPS_MAX,
+            notify_interval: HubLimits::default().notify_interval,
+            #[cfg(feature = "serve")]
+            auth: concur_server::auth::AuthOptions::default(),
+        })
+    }
+
+    /// Returns the default data directory of a member.
+    pub fn data_dir_of(&self, name: &str) -> PathBuf {
+        if self.data_dir.as_os_str().is_empty() { PathBuf::from(format!("{name}.concur")) } else { self.data_dir.join(name) }
+    }
+
+    fn etcd_group(&self) -> GroupId {
+        group_id(if self.etcd_namespace.is_empty() { "default" } else { &self.etcd_namespace })
+    }
+
+    fn groups(&self) -> Vec<GroupOptions> {
+        let volume = match self.network {
+            Network::Stream { volume, .. } => volume,
+            Network::InProcess => Volume::Broadcast,
+        };
+        let group = |name: &str, decision_making: crate::DecisionMaking, order, quorums| GroupOptions {
+            id: group_id(name),
+            name: name.to_owned(),
+            strategy: decision_making.0,
+            order: match order {
+                Order::Total => Ordering::Total,
+                // A strategy with a single lane is totally ordered even if per-key order is requested.
+                Order::PerKey => decision_making.0.traits.order,
+            },
+            quorums,
+            volume,
+            checkpoint_bytes: self.limits.checkpoint_bytes,
+        };
+        let default_group = group("default", self.decision_making, self.order, self.quorum_system());
+        let others = self.namespaces.iter().map(|namespace: &Namespace| {
+            let decision_making = namespace.decision_making.unwrap_or(self.decision_making);
+            group(&namespace.name, decision_making, namespace.order, self.namespace_quorums(namespace))
+        });
+        std::iter::once(default_group).chain(others).collect()
+    }
+
+    /// Starts every member.
+    async fn start_all<M: StateMachine>(&self, open: Arc<OpenNode<M>>) -> Result<Cluster<M>, RunError> {
+        self.validate()?;
+        #[cfg(feature = "serve")]
+        let open = self.reporting_unrestricted(open);
+        let mut system = self.clone();
+        let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(TempDir::create()?) } else { None };
+        if let Some(temp_dir) = &temp_dir {
+            system.data_dir = temp_dir.0.clone();
+        }
+        system.members = self.numbered_members();
+        #[cfg(feature = "serve")]
+        let (wired, dialer) = system.bind_members()?;
+        #[cfg(not(feature = "serve"))]
+        let wired = system.bind_members()?;
+        let mut members = Vec::new();
+        for member in wired {
+            let options = NodeOptions {
+                segment_bytes: IN_PROCESS_SEGMENT_BYTES,
+                reserve_bytes: 0,
+                #[cfg(feature = "serve")]
+                dialer: dialer.clone(),
+                ..system.node_options(&member.name)?
+            };
+            members.push(start_member(member, options, self.read_levels(), open.clone()).await?);
+        }
+        Ok(Cluster { members, _temp_dir: temp_dir })
+    }
+
+    /// Connects the members through an in-process network.
+    #[cfg(not(feature = "serve"))]
+    fn bind_members(&self) -> Result<Vec<MemberTransport>, RunError> {
+        if self.network != Network::InProcess {
+            let what = "`network` is a stream network, but this binary was built without the `serve` feature".to_owned();
+            return Err(RunError::Io { what, source: std::io::ErrorKind::Unsupported.into() });
+        }
+        let local = concur_server::node::InProcessTransport::default();
+        Ok(self.members.iter().map(|member| MemberTransport { name: member.name.clone(), wires: Wires::Local(local.clone()) }).collect())
+    }
+}
+
+/// Normalises a member's addresses to `host:port` or `https://host:port`, because members compare addresses as text.
+fn node_member(member: Member) -> NodeMember {
+    let address = |address: &str| concur_tls::address(address);
+    NodeMember { name: member.name, region: member.region, peer: address(&member.peer), client: address(&member.client) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_addresses_are_normalised() {
+        let members = vec![Member::new("n1", "http://127.0.0.1:2380/", "127.0.0.1:2379"), Member::new("n2", "https://n2.test:2380", "")];
+        let options = System { quorum_size: 2, members, ..System::default() }.node_options("n1").expect("n1 is a member");
+        let addresses = options.members.iter().map(|member| (member.peer.as_str(), member.client.as_str())).collect::<Vec<_>>();
+        assert_eq!(addresses, [("127.0.0.1:2380", "127.0.0.1:2379"), ("https://n2.test:2380", "")]);
+    }
+}

@@ -1,0 +1,305 @@
+//! Runs a single member with network listeners, either as a standalone process or embedded in an application.
+
+use crate::certificates::NodeTls;
+use crate::cluster::{MemberTransport, OpenNode, RunningMember, start_member};
+use crate::{Network, RunError, System};
+use concur_core::StateMachine;
+use concur_kv::{Kv, Retention};
+use concur_server::HttpRules;
+use concur_server::auth::AuthOptions;
+use concur_server::etcd::SPLIT_TXN_OPS_MAX;
+use concur_server::node::{InProcessTransport, Listeners, Node, NodeError, NodeOptions, PeerTransport, reject_etcd_directory};
+use concur_server::offline::{self, FileOptions, RestoredNamespace};
+use concur_server::serve::ServeLimits;
+use concur_tls::Dialer;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The options of a member that runs as a standalone process.
+#[derive(Debug, Clone, Default)]
+pub struct ServeOptions {
+    /// The data directory; if `None`, the system's default for this member.
+    pub data_dir: Option<PathBuf>,
+    /// The peer listen addresses; if empty, the member's peer address.
+    pub listen_peer: Vec<String>,
+    /// The client listen addresses; if empty, the member's client address, if it has one.
+    pub listen_client: Vec<String>,
+    /// The client addresses to advertise in member lists; if empty, the member's client address.
+    pub advertise_client: Vec<String>,
+    /// The name to show in member lists, if the system names the member by its address.
+    pub display_name: Option<String>,
+    /// Whether to remove all other members from the stored configuration first, as [`offline::force_new_cluster`] does. Acknowledged writes
+    /// may be lost.
+    pub force_new_cluster: bool,
+    /// Whether to join a running cluster, whose members the system lists. A node that has data continues with its own cluster either way.
+    pub joins: bool,
+    /// Whether the system's members and token apply only to the first start, like etcd's `--initial-cluster`. If the data directory
+    /// disagrees, it takes precedence and the mismatch is logged.
+    pub described_once: bool,
+    /// Which revisions automatic compaction keeps.
+    pub retention: Retention,
+    /// The authentication options: tokens and password hashing.
+    pub auth: AuthOptions,
+    /// The size of a log segment; if `None`, 32 MiB.
+    pub segment_bytes: Option<u64>,
+    /// Whether the log writes with `O_DSYNC` instead of calling `fdatasync`. Only on Linux, and only for disks that passed a power-loss test with it.
+    pub log_dsync: bool,
+    /// The addresses that serve only metrics and health checks.
+    pub listen_metrics: Vec<String>,
+    /// The maximum number of operations in each list of a transaction, up to 4096; if `None`, 128.
+    pub txn_ops_max: Option<usize>,
+    /// The interval between progress notifications to idle watchers that request them; if `None`, 10 minutes.
+    pub notify_interval: Option<Duration>,
+    /// The rules for plain HTTP requests.
+    pub http: HttpRules,
+    /// The limits of the client listeners.
+    pub serve: ServeLimits,
+    /// The number of threads that run namespaces, including the node's main thread; if `None`, one. Each namespace runs on a single thread.
+    pub group_threads: Option<usize>,
+    /// Emulated round trips to other members, by name. Their messages are delayed accordingly, to test a multi-region system on one
+    /// machine.
+    pub distances: BTreeMap<String, Duration>,
+}
+
+impl System {
+    /// Runs one member on this thread until `stop` completes. Calls `ready` once the member knows the leader of each of its groups, or is
+    /// in contact with a quorum in leaderless ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is invalid, `name` is not a member or lacks a peer address, or the node cannot start or fails while running.
+    pub fn serve(
+        &self,
+        name: &str,
+        serve_options: &ServeOptions,
+        stop: impl Future<Output = ()> + Send + 'static,
+        ready: impl FnOnce() + Send + 'static,
+    ) -> Result<(), RunError> {
+        self.serve_until(name, serve_options, Box::pin(stop), Box::new(ready))
+    }
+
+    /// The non-generic body of [`System::serve`], so that the node's code is compiled in this crate, at its optimisation level.
+    fn serve_until(
+        &self,
+        name: &str,
+        serve_options: &ServeOptions,
+        stop: Pin<Box<dyn Future<Output = ()> + Send>>,
+        ready: Box<dyn FnOnce() + Send>,
+    ) -> Result<(), RunError> {
+        self.validate()?;
+        let mut options = self.node_options(name)?;
+        options.data_dir = serve_options.data_dir.clone().unwrap_or(options.data_dir);
+        options.retention = serve_options.retention;
+        options.auth = serve_options.auth.clone();
+        options.joins = serve_options.joins;
+        options.described_once = serve_options.described_once;
+        options.http = serve_options.http.clone();
+        options.serve = serve_options.serve.clone();
+        options.distances = serve_options.distances.clone();
+        options.txn_ops_max = serve_options.txn_ops_max.unwrap_or(options.txn_ops_max).min(SPLIT_TXN_OPS_MAX);
+        options.notify_interval = serve_options.notify_interval.unwrap_or(options.notify_interval);
+        options.log_dsync = serve_options.log_dsync;
+        options.segment_bytes = serve_options.segment_bytes.unwrap_or(options.segment_bytes);
+        let own = &options.members[usize::from(options.me.0)];
+        let listen = |requested: &[String], own: &String| {
+            let own = Some(own.clone()).filter(|own| !own.is_empty() && requested.is_empty());
+            requested.iter().cloned().chain(own).collect::<Vec<_>>()
+        };
+        if own.peer.is_empty() && serve_options.listen_peer.is_empty() && options.members.len() > 1 {
+            return Err(RunError::NoAddress { name: name.into() });
+        }
+        let node_error = |error| RunError::Node { name: name.into(), error };
+        let (peer, client) = (listen(&serve_options.listen_peer, &own.peer), listen(&serve_options.listen_client, &own.client));
+        let all = [&client[..], &serve_options.listen_metrics].concat();
+        let tls = self.open_tls(name, &options, &all, &peer)?;
+        options.dialer = tls.dialer.clone();
+        let wires = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
+        let clients = tls.bind_clients(&client).map_err(node_error)?;
+        let admin_listeners = tls.bind_clients(&serve_options.listen_metrics).map_err(node_error)?;
+        if serve_options.force_new_cluster {
+            for forced in offline::force_new_cluster(&options.data_dir, options.strategies)? {
+                let (members, revision) = (forced.before.members.len(), forced.revision);
+                tracing::warn!(members, revision, "forced a new single-member cluster: writes that this member never received are lost");
+            }
+        }
+        let node = Node::open_store_on_threads(options, self.limits.quota_bytes, wires, serve_options.group_threads.unwrap_or(1));
+        let node = node
+            .map_err(node_error)?
+            .with_clients(clients)
+            .with_admin_listeners(admin_listeners)
+            .with_default_read_levels(self.read_levels());
+        let node = node.with_unrestricted(self.unrestricted_namespaces());
+        let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());
+        node.run_until(ready, stop).map_err(node_error)
+    }
+
+    /// Runs one member in this process, with key-value stores. The other members run elsewhere.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is invalid, `name` is not a member or lacks a peer address, or the node cannot start.
+    pub async fn node(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
+        let quota_bytes = self.limits.quota_bytes;
+        let open = Arc::new(move |options, wires| Node::open_store(options, quota_bytes, wires));
+        self.start_one(name, open).await
+    }
+
+    /// Runs one member in this process, with state machines from `factory`. The other members run elsewhere.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`System::node`].
+    pub async fn node_with<M, F>(&self, name: &str, factory: F) -> Result<RunningMember<M>, RunError>
+    where
+        M: StateMachine,
+        F: Fn(&str) -> M + Send + Sync + 'static,
+    {
+        let open = Arc::new(move |options, wires| Node::open(options, wires, |group| factory(&group.name)));
+        self.start_one(name, open).await
+    }
+
+    /// Runs one member in this process, with key-value stores, and joins a running cluster.
+    ///
+    /// The system must list this member and some of the cluster's members. Add the member to the cluster with a
+    /// [reconfiguration](crate::membership::Change::Add), before or after it starts. A member that already has data continues with its own
+    /// cluster.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`System::node`].
+    pub async fn join(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
+        let quota_bytes = self.limits.quota_bytes;
+        let open = move |options, wires| Node::open_store(as_joiner(options), quota_bytes, wires);
+        self.with_all_members_voting().start_one(name, Arc::new(open)).await
+    }
+
+    /// Runs one member that [joins](System::join) a cluster, with state machines from `factory`.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`System::node`].
+    pub async fn join_with<M, F>(&self, name: &str, factory: F) -> Result<RunningMember<M>, RunError>
+    where
+        M: StateMachine,
+        F: Fn(&str) -> M + Send + Sync + 'static,
+    {
+        let open = move |options, wires| Node::open(as_joiner(options), wires, |group| factory(&group.name));
+        self.with_all_members_voting().start_one(name, Arc::new(open)).await
+    }
+
+    /// Sets `quorum_size` to the number of listed members, so that validation passes. A joining node learns the real voters from the
+    /// cluster.
+    fn with_all_members_voting(&self) -> Self {
+        Self { quorum_size: self.members.len(), ..self.clone() }
+    }
+
+    /// Creates the data directory of a new cluster's member from snapshots, at most one per namespace.
+    ///
+    /// Restore every member from the same snapshots. `data_dir` overrides the system's directory, and `file_options` controls how etcd
+    /// snapshots are read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is invalid or `name` is not a member, and with [`RunError::Offline`] if a snapshot or the directory is unusable.
+    pub fn restore(
+        &self,
+        name: &str,
+        data_dir: Option<PathBuf>,
+        snapshots: &[PathBuf],
+        file_options: FileOptions,
+    ) -> Result<Vec<RestoredNamespace>, RunError> {
+        self.validate()?;
+        let mut options = self.node_options(name)?;
+        options.data_dir = data_dir.unwrap_or(options.data_dir);
+        Ok(offline::restore(&options, snapshots, file_options)?)
+    }
+
+    /// Loads the certificates that a node with these addresses needs.
+    fn open_tls(&self, name: &str, options: &NodeOptions, client: &[String], peer: &[String]) -> Result<NodeTls, RunError> {
+        // Self-signed certificates are written to the data directory, so check first that it is not etcd's.
+        reject_etcd_directory(&options.data_dir).map_err(|error| RunError::Node { name: name.into(), error })?;
+        let members: Vec<String> = options.members.iter().map(|member| member.peer.clone()).collect();
+        let opened = self.security.open(&options.data_dir, client, peer, &members);
+        opened.map_err(|error| RunError::Node { name: name.into(), error: error.into() })
+    }
+
+    async fn start_one<M: StateMachine>(&self, name: &str, open: Arc<OpenNode<M>>) -> Result<RunningMember<M>, RunError> {
+        self.validate()?;
+        let mut options = self.node_options(name)?;
+        let own = &options.members[usize::from(options.me.0)];
+        if own.peer.is_empty() {
+            return Err(RunError::NoAddress { name: name.into() });
+        }
+        let node_error = |error| RunError::Node { name: name.into(), error };
+        let peer = [own.peer.clone()];
+        let client: Vec<String> = Some(own.client.clone()).filter(|address| !address.is_empty()).into_iter().collect();
+        let tls = self.open_tls(name, &options, &client, &peer)?;
+        options.dialer = tls.dialer.clone();
+        let wires = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
+        let clients = tls.bind_clients(&client).map_err(node_error)?;
+        start_member(
+            MemberTransport { name: name.to_owned(), wires, clients: Some(clients) },
+            options,
+            self.read_levels(),
+            self.reporting_unrestricted(open),
+        )
+        .await
+    }
+
+    /// Wraps `open` so that its nodes report which namespaces are unrestricted.
+    pub(crate) fn reporting_unrestricted<M: StateMachine>(&self, open: Arc<OpenNode<M>>) -> Arc<OpenNode<M>> {
+        let unrestricted = self.unrestricted_namespaces();
+        Arc::new(move |options, wires| Ok(open(options, wires)?.with_unrestricted(unrestricted.clone())))
+    }
+
+    /// The namespaces that any member may hold.
+    fn unrestricted_namespaces(&self) -> BTreeSet<String> {
+        let unrestricted = self.namespaces.iter().filter(|namespace| namespace.members.is_empty() && namespace.jurisdiction.is_empty());
+        unrestricted.map(|namespace| namespace.name.clone()).chain(["default".to_owned()]).collect()
+    }
+
+    /// Binds every member's listeners, and assigns free ports to members without addresses.
+    pub(crate) fn bind_members(&mut self) -> Result<(Vec<MemberTransport>, Dialer), RunError> {
+        let local = InProcessTransport::default();
+        let (client, peer) = self.members.iter().map(|member| (member.client.clone(), member.peer.clone())).collect::<(Vec<_>, Vec<_>)>();
+        reject_etcd_directory(&self.data_dir).map_err(|error| RunError::Node { name: self.members[0].name.clone(), error })?;
+        let tls = self.security.open(&self.data_dir, &client, &peer, &[]);
+        let tls = tls.map_err(|error| RunError::Node { name: self.members[0].name.clone(), error: error.into() })?;
+        let in_process = self.network == Network::InProcess;
+        let mut wired = Vec::new();
+        for member in &mut self.members {
+            let node_error = |error| RunError::Node { name: member.name.clone(), error };
+            let wires = if in_process {
+                PeerTransport::InProcess(local.clone())
+            } else {
+                PeerTransport::Streams(bind(&mut member.peer, |peer| tls.bind_peers(peer)).map_err(node_error)?)
+            };
+            let node_error = |error| RunError::Node { name: member.name.clone(), error };
+            let listens = !in_process || !member.client.is_empty();
+            let clients =
+                if listens { Some(bind(&mut member.client, |client| tls.bind_clients(client)).map_err(node_error)?) } else { None };
+            wired.push(MemberTransport { name: member.name.clone(), wires, clients });
+        }
+        Ok((wired, tls.dialer))
+    }
+}
+
+/// Binds `address`, or a free port if it is empty, and writes the bound address back.
+fn bind(address: &mut String, bind: impl Fn(&[String]) -> Result<Listeners, NodeError>) -> Result<Listeners, NodeError> {
+    let requested = if address.is_empty() { "127.0.0.1:0" } else { address.as_str() };
+    let listeners = bind(&[requested.to_owned()])?;
+    if let Some(bound) = listeners.addresses().first() {
+        // Take only the port from the socket: certificates may name the requested host rather than the bound IP address.
+        let host = concur_tls::host_port(requested).rsplit_once(':').map_or(requested, |(host, _)| host);
+        let scheme = if concur_tls::is_tls(requested) { concur_tls::HTTPS } else { "" };
+        *address = format!("{scheme}{host}:{}", bound.port());
+    }
+    Ok(listeners)
+}
+
+fn as_joiner(options: NodeOptions) -> NodeOptions {
+    NodeOptions { joins: true, ..options }
+}

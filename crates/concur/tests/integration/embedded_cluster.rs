@@ -1,0 +1,316 @@
+//! Tests of complete systems that run in the test process.
+
+use bytes::Bytes;
+use concur::watch::{Watch, WatchError};
+use concur::{
+    ApplyContext, Change, Consistency, Corrupt, Footprint, Level, Limits, Member, Namespace, Network, Order, RunningMember, StateMachine,
+    StoreError, System, Transport, Volume,
+};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// Retries until `attempt` succeeds. A cluster rejects requests for a while after it starts or loses its leader.
+async fn eventually<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "{error:?}"),
+        }
+    }
+}
+
+#[test]
+fn writes_are_visible_on_all_members_with_every_strategy() {
+    runtime().block_on(async {
+        for strategy in concur::registry() {
+            let system = System { decision_making: (*strategy).into(), network: Network::InProcess, ..System::default() };
+            let cluster = system.concur().await.unwrap();
+            for (i, member) in cluster.members().iter().enumerate() {
+                let store = member.store("default").unwrap();
+                let (key, value) = (format!("k{i}"), format!("v{i}"));
+                eventually(|| store.put(&key, &value)).await;
+                let applied = member.handle("default").unwrap().status().await.unwrap().applied;
+                for other in cluster.members() {
+                    let store = other.store("default").unwrap();
+                    let read = eventually(|| store.get_with(key.clone(), Consistency::After(applied.clone()))).await;
+                    assert_eq!(read.as_deref(), Some(value.as_bytes()), "{} at {}, without a barrier", strategy.traits.name, other.name());
+                    let read = eventually(|| store.get(&key)).await;
+                    assert_eq!(read.as_deref(), Some(value.as_bytes()), "{} at {}", strategy.traits.name, other.name());
+                }
+            }
+            cluster.stop().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn writes_survive_full_restart_over_streams() {
+    runtime().block_on(async {
+        let network = Network::Stream { protocol: Transport::Grpc, volume: Volume::Broadcast };
+        let directory = std::env::temp_dir().join(format!("concur-test-streams-{}", std::process::id()));
+        let per_key = Namespace { order: Order::PerKey, ..Namespace::new("orders") };
+        let system = System { network, data_dir: directory.clone(), namespaces: vec![per_key], ..System::default() };
+        let cluster = system.concur().await.unwrap();
+        let first = cluster.members()[0].store("default").unwrap();
+        eventually(|| first.put("a", "1")).await;
+        let orders = cluster.members()[1].store("orders").unwrap();
+        eventually(|| orders.put("b", "2")).await;
+        cluster.stop().await.unwrap();
+
+        let cluster = system.concur().await.unwrap();
+        let store = cluster.members()[2].store("default").unwrap();
+        assert_eq!(eventually(|| store.get("a")).await.as_deref(), Some(&b"1"[..]));
+        let orders = cluster.members()[0].store("orders").unwrap();
+        assert_eq!(eventually(|| orders.get("b")).await.as_deref(), Some(&b"2"[..]));
+        cluster.stop().await.unwrap();
+        std::fs::remove_dir_all(directory).unwrap();
+    });
+}
+
+/// A running sum of command bytes.
+#[derive(Debug, Default)]
+struct Sum(u64);
+
+impl StateMachine for Sum {
+    fn footprint(&self, _: &[u8]) -> Footprint {
+        Footprint::Everything
+    }
+    fn apply(&mut self, command: &Bytes, _: &ApplyContext) -> Bytes {
+        self.0 += command.iter().map(|&byte| u64::from(byte)).sum::<u64>();
+        Bytes::copy_from_slice(&self.0.to_le_bytes())
+    }
+    fn query(&self, _: &[u8]) -> Bytes {
+        Bytes::copy_from_slice(&self.0.to_le_bytes())
+    }
+    fn changes(&mut self) -> Vec<Change> {
+        vec![Change { key: Bytes::from_static(b"sum"), value: Some(self.query(b"")) }]
+    }
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        Box::new(std::iter::once((Bytes::from_static(b"sum"), self.query(b""))))
+    }
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        for (_, value) in entries {
+            let bytes = value[..].try_into().map_err(|_| Corrupt::new("the sum must be 8 bytes long"))?;
+            self.0 = u64::from_le_bytes(bytes);
+        }
+        Ok(())
+    }
+    fn digest(&self) -> u64 {
+        self.0
+    }
+}
+
+#[test]
+fn custom_state_machine_is_replicated() {
+    runtime().block_on(async {
+        let system = System { network: Network::InProcess, ..System::default() };
+        let cluster = system.concur_with(|_| Sum::default()).await.unwrap();
+        let timeout = Duration::from_secs(30);
+        for (i, member) in cluster.members().iter().enumerate() {
+            let handle = member.handle("default").unwrap();
+            let reply = handle.execute(None, Bytes::from(vec![1, 2]), timeout).await.unwrap();
+            assert_eq!(reply.body[..], (3 * (i as u64 + 1)).to_le_bytes());
+        }
+        let reader = cluster.members()[0].handle("default").unwrap();
+        let everything = Footprint::Everything;
+        let (sum, _) = reader.read_with(concur::ReadLevel::Strong, everything, timeout, |sum: &Sum| sum.0).await.unwrap();
+        assert_eq!(sum, 9);
+        assert_eq!(Level::Strong, Namespace::new("x").reads);
+        cluster.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn session_deduplicates_retries_across_members() {
+    runtime().block_on(async {
+        let system = System { network: Network::InProcess, ..System::default() };
+        let cluster = system.concur_with(|_| Sum::default()).await.unwrap();
+        cluster.ready().await.unwrap();
+        let timeout = Duration::from_secs(30);
+        let handles: Vec<_> = cluster.members().iter().map(|member| member.handle("default").unwrap()).collect();
+        let mut session = concur::Session::open(&handles[0], timeout).await.unwrap();
+        assert_eq!(session.retry(&handles[0], timeout).await, Err(concur::Refused::NoSession), "nothing was sent yet");
+        for expected in [5_u64, 10] {
+            let first = session.execute(&handles[0], Bytes::from_static(&[5]), timeout).await.unwrap();
+            assert_eq!(first.body[..], expected.to_le_bytes());
+            for handle in &handles {
+                assert_eq!(session.retry(handle, timeout).await.unwrap().body, first.body);
+            }
+        }
+        cluster.stop().await.unwrap();
+    });
+}
+
+#[test]
+fn watch_delivers_each_change_once_and_reports_compaction() {
+    runtime().block_on(async {
+        let system = System { network: Network::InProcess, ..System::default() };
+        let cluster = system.concur().await.unwrap();
+        cluster.ready().await.unwrap();
+        let stores: Vec<_> = cluster.members().iter().map(|member| member.store("default").unwrap()).collect();
+        let first = eventually(|| stores[0].put("k0", "0")).await;
+        let everything = Watch { key: Bytes::from_static(b"k"), range_end: Bytes::from_static(b"l"), ..Watch::default() };
+        let start = u64::try_from(first).unwrap();
+        let mut stream = stores[2].watch(Watch { revision: start, previous: true, ..everything.clone() }).await.unwrap();
+        for i in 1..5 {
+            stores[i % 3].put_bytes(format!("k{i}"), vec![0xff]).await.unwrap();
+        }
+        assert!(stores[1].delete("k4").await.unwrap());
+        let mut changes = Vec::new();
+        while changes.len() < 6 {
+            changes.extend(stream.next().await.unwrap());
+        }
+        let revisions: Vec<u64> = changes.iter().map(|change| change.revision).collect();
+        assert_eq!(revisions, (start..start + 6).collect::<Vec<_>>());
+        assert_eq!((&changes[5].value, &changes[5].previous[..], stream.revision()), (&None, &[0xff][..], start + 5));
+
+        let revision = concur::kv::Revision(first + 3);
+        stores[0].execute(&concur::kv::Command::Compact { revision }).await.unwrap();
+        let mut late = stores[0].watch(Watch { revision: start, ..everything }).await.unwrap();
+        let error = late.next().await.unwrap_err();
+        assert_eq!(error, WatchError::Compacted { oldest: start + 3 });
+        cluster.stop().await.unwrap();
+    });
+}
+
+/// Returns three members with their own addresses, so that each can be restarted separately.
+fn networked_system(directory: &std::path::Path, strategy: concur::Strategy) -> System {
+    let members = (1..=3).map(|i| Member::new(format!("n{i}"), concur_testkit::free_address(), concur_testkit::free_address())).collect();
+    let limits = Limits { checkpoint_bytes: 64 << 10, retained_bytes_max: 32 << 10, value_cache_bytes: 1 << 10, ..Limits::default() };
+    System { members, limits, decision_making: strategy.into(), data_dir: directory.into(), ..System::default() }
+}
+
+#[test]
+fn lagging_member_catches_up_from_snapshot_after_restart() {
+    // The clusters mostly wait for the disk, so run them concurrently.
+    std::thread::scope(|scope| {
+        for strategy in concur::registry() {
+            scope.spawn(|| runtime().block_on(catch_up_from_snapshot(strategy)));
+        }
+    });
+}
+
+async fn catch_up_from_snapshot(strategy: &concur::Strategy) {
+    let name = strategy.traits.name;
+    let directory = concur_testkit::TempDir::new(name);
+    let system = networked_system(&directory, *strategy);
+    let (first, second) = (system.node("n1").await.unwrap(), system.node("n2").await.unwrap());
+    let third = system.node("n3").await.unwrap();
+    let value = "v".repeat(1000);
+    eventually(|| async { first.store("default").unwrap().put("k0", &value).await }).await;
+    third.stop().await.unwrap();
+    let (one, two) = (first.store("default").unwrap(), second.store("default").unwrap());
+    for i in 1..600 {
+        let (store, key) = (if i % 2 == 0 { &one } else { &two }, format!("k{i}"));
+        eventually(|| store.put(&key, &value)).await;
+    }
+    // Both restart from a checkpoint; the third member needs entries that they have truncated.
+    first.stop().await.unwrap();
+    second.stop().await.unwrap();
+    let mut restarted = Vec::new();
+    for member in ["n1", "n2", "n3"] {
+        restarted.push(system.node(member).await.unwrap());
+    }
+    let third = restarted[2].store("default").unwrap();
+    eventually(|| async { third.get("k599").await?.ok_or(StoreError::Refused(concur::Refused::Unknown)) }).await;
+    for i in 0..600 {
+        let key = format!("k{i}");
+        let stored = third.get_eventual(&key).await.unwrap();
+        assert_eq!(stored.as_deref(), Some(value.as_bytes()), "{name}: {key}");
+    }
+    for member in restarted {
+        member.stop().await.unwrap();
+    }
+}
+
+/// A set of names. It does not implement change tracking.
+#[derive(Debug)]
+struct NameSet(BTreeSet<Bytes>);
+
+impl Default for NameSet {
+    fn default() -> Self {
+        Self(BTreeSet::from([Bytes::from_static(b"first")]))
+    }
+}
+
+impl StateMachine for NameSet {
+    fn footprint(&self, _: &[u8]) -> Footprint {
+        Footprint::Everything
+    }
+    fn apply(&mut self, command: &Bytes, _: &ApplyContext) -> Bytes {
+        let name = command.slice(1..);
+        let changed = if command[0] == b'+' { self.0.insert(name) } else { self.0.remove(&name) };
+        Bytes::from(vec![u8::from(changed)])
+    }
+    fn query(&self, _: &[u8]) -> Bytes {
+        self.0.iter().map(|name| String::from_utf8_lossy(name)).collect::<Vec<_>>().join(" ").into()
+    }
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        Box::new(self.0.iter().map(|name| (name.clone(), Bytes::new())))
+    }
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.0 = entries.map(|(name, _)| name).collect();
+        Ok(())
+    }
+    fn digest(&self) -> u64 {
+        self.0.iter().flatten().fold(7, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    }
+}
+
+async fn execute(member: &RunningMember<NameSet>, command: &'static str) {
+    let handle = member.handle("default").unwrap();
+    eventually(|| handle.execute(None, Bytes::from_static(command.as_bytes()), Duration::from_secs(5))).await;
+}
+
+/// Reads a member's state once it has applied all acknowledged commands.
+async fn read_names(member: &RunningMember<NameSet>) -> String {
+    let handle = member.handle("default").unwrap();
+    let reader =
+        || handle.read_with(concur::ReadLevel::Strong, Footprint::Everything, Duration::from_secs(5), |names: &NameSet| names.query(b""));
+    String::from_utf8(eventually(reader).await.0.to_vec()).unwrap()
+}
+
+#[test]
+fn deletions_survive_restart_without_change_tracking() {
+    runtime().block_on(async {
+        for strategy in concur::registry().iter().filter(|strategy| ["raft", "epaxos"].contains(&strategy.traits.name)) {
+            let name = strategy.traits.name;
+            let directory = std::env::temp_dir().join(format!("concur-test-deletions-{name}-{}", std::process::id()));
+            let system = networked_system(&directory, *strategy);
+            let start = |member: &'static str| system.node_with(member, |_| NameSet::default());
+            let (first, second, third) = (start("n1").await.unwrap(), start("n2").await.unwrap(), start("n3").await.unwrap());
+            execute(&first, "+a").await;
+            execute(&first, "+b").await;
+            assert_eq!(read_names(&third).await, "a b first", "{name}");
+            third.stop().await.unwrap();
+            let third = start("n3").await.unwrap();
+            execute(&third, "-a").await;
+            third.stop().await.unwrap();
+            let third = start("n3").await.unwrap();
+            for member in [&first, &second, &third] {
+                assert_eq!(read_names(member).await, "b first", "{name}: {} after one restarted", member.name());
+            }
+            execute(&second, "-b").await;
+            execute(&second, "-first").await;
+            for member in [&first, &second, &third] {
+                assert_eq!(read_names(member).await, "", "{name}: {}", member.name());
+            }
+            for member in [first, second, third] {
+                member.stop().await.unwrap();
+            }
+            let restarted = [start("n1").await.unwrap(), start("n2").await.unwrap(), start("n3").await.unwrap()];
+            for member in &restarted {
+                assert_eq!(read_names(member).await, "", "{name}: {} after all restarted", member.name());
+            }
+            for member in restarted {
+                member.stop().await.unwrap();
+            }
+            std::fs::remove_dir_all(directory).unwrap();
+        }
+    });
+}

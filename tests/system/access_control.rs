@@ -1,0 +1,84 @@
+//! File permissions of a node's data, and access to an open namespace when another one has auth enabled.
+
+use crate::{cluster, concur};
+use concur_core::Wire;
+use concur_proto::concur::v1::concur_client::ConcurClient;
+use concur_proto::concur::v1::{ExecuteRequest, SnapshotRequest};
+use concur_proto::etcdserverpb as pb;
+use concur_proto::etcdserverpb::auth_client::AuthClient;
+use concur_testkit::{Cluster, CommandExt, grpc, http, wait_until};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+fn assert_private(path: &Path) {
+    assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
+    // Temporary files may be deleted during the scan.
+    fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.exists())
+        .for_each(|path| assert_private(&path));
+}
+
+#[tokio::test]
+async fn data_and_snapshots_are_private_and_exposed_data_is_reported() {
+    let mut cluster = cluster("modes", 1);
+    cluster.spawn(0, &mut cluster.command(0).after_shell("umask 0"));
+    cluster.put(0, "secret", "1").await;
+    let (file, restored) = (cluster.dir().file("saved"), cluster.dir().file("restored"));
+    concur().args(["snapshot", "save", &file, "--endpoints", cluster.client(0)]).after_shell("umask 0").success();
+    concur().args(["snapshot", "restore", &file, "--data-dir", &restored]).after_shell("umask 0").success();
+    cluster.kill(0);
+    [&cluster.data_dir(0), Path::new(&file), Path::new(&restored)].into_iter().for_each(assert_private);
+    assert!(!cluster.log(0).contains("other users can read"));
+
+    for path in [cluster.data_dir(0), cluster.data_dir(0).join("state.redb")] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    cluster.start(0);
+    wait_until!(cluster, cluster.log(0).contains("other users can read"));
+}
+
+async fn enable_auth(cluster: &Cluster) {
+    cluster.put(0, "ready", "").await;
+    let mut auth = AuthClient::new(grpc::channel(cluster.client(0)));
+    auth.user_add(pb::AuthUserAddRequest { name: "root".into(), password: "pw".into(), ..Default::default() }).await.unwrap();
+    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+}
+
+#[tokio::test]
+async fn administering_an_open_namespace_requires_root_of_the_protected_one() {
+    let cluster = cluster("open", 1)
+        .with_config("[etcd]\nnamespace = \"guarded\"\n[[namespace]]\nname = \"guarded\"\n")
+        .with_args(&["--bcrypt-cost", "4"])
+        .started();
+    enable_auth(&cluster).await;
+    let mut native = ConcurClient::new(grpc::channel(cluster.client(0)));
+    let change = concur::membership::Change::Move { id: concur_core::ReplicaId(0), peer: "127.0.0.1:1".into(), client: String::new() };
+    let change = concur_proto::concur::v1::ChangeRequest { change: change.to_bytes(), ..Default::default() };
+    let execute = |command: concur_client::kv::Command| ExecuteRequest { command: command.to_bytes(), ..Default::default() };
+    let rejections = [
+        native.change(change).await.unwrap_err(),
+        native.snapshot(SnapshotRequest::default()).await.unwrap_err(),
+        native.execute(execute(concur_client::kv::Command::SetQuota { quota_bytes: u64::MAX })).await.unwrap_err(),
+    ];
+    assert!(rejections.iter().all(|status| status.message().contains("user name is empty")), "{rejections:?}");
+    let put = concur_client::kv::Command::Put(concur_client::kv::Put { key: "a".into(), ..Default::default() });
+    cluster.retry(async || native.execute(execute(put.clone())).await).await;
+    let file = cluster.dir().file("saved");
+    concur().args(["snapshot", "save", &file, "--namespace", "default", "--user", "root:pw", "--endpoints", cluster.client(0)]).success();
+}
+
+#[tokio::test]
+async fn quota_can_be_raised_while_auth_is_on() {
+    let mut cluster = cluster("quota-auth", 1).with_args(&["--bcrypt-cost", "4"]).started();
+    enable_auth(&cluster).await;
+    cluster.kill(0);
+    cluster.clear_log(0);
+    cluster.start_with(0, &["--quota-backend-bytes", "123456789"]);
+    cluster.process(0).wait_until_ready();
+    wait_until!(cluster, http::get(cluster.client(0), "/metrics").contains("etcd_server_quota_backend_bytes 123456789"));
+}

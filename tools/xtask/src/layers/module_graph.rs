@@ -1,0 +1,220 @@
+//! Builds a crate's module dependency graph from the paths in its code.
+//!
+//! A name counts as a dependency on the module that defines it, through any re-exports, so a parent that only re-exports its children has
+//! no dependencies. Method calls and tests are ignored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use syn::visit::{self, Visit};
+
+/// Maps each module's path to the modules that it uses. The crate root has the empty path.
+pub(crate) fn dependency_graph(src: &Path) -> BTreeMap<String, BTreeSet<String>> {
+    let mut modules = BTreeMap::new();
+    for file in ["lib.rs", "main.rs"].map(|name| src.join(name)) {
+        if file.is_file() {
+            parse_file(&file, src, Vec::new(), &mut modules);
+            break;
+        }
+    }
+    let uses = modules.iter().map(|(path, module)| {
+        let found = module.used_paths.iter().filter_map(|used_path| resolve_module(&modules, path, used_path, 0));
+        (path.join("::"), found.filter(|target| target != path).map(|target| target.join("::")).collect())
+    });
+    uses.collect()
+}
+
+/// The strongly connected components of the graph that contain a cycle.
+pub(crate) fn find_cycles(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<BTreeSet<String>> {
+    let reached = |from: &String| {
+        let (mut reached, mut pending) = (BTreeSet::new(), vec![from]);
+        while let Some(module) = pending.pop() {
+            pending.extend(uses.get(module).into_iter().flatten().filter(|next| reached.insert((*next).clone())));
+        }
+        reached
+    };
+    let reached: BTreeMap<&String, BTreeSet<String>> = uses.keys().map(|module| (module, reached(module))).collect();
+    let mut cycles: Vec<BTreeSet<String>> = Vec::new();
+    for (module, all) in &reached {
+        if all.contains(*module) && !cycles.iter().any(|cycle| cycle.contains(*module)) {
+            cycles.push(all.iter().filter(|other| reached[other].contains(*module)).cloned().collect());
+        }
+    }
+    cycles
+}
+
+type PathSegments = Vec<String>;
+
+#[derive(Default)]
+struct Module {
+    children: BTreeSet<String>,
+    /// Imported and re-exported names, with their source paths.
+    imports: BTreeMap<String, PathSegments>,
+    /// The source paths of glob imports.
+    globs: Vec<PathSegments>,
+    defined: BTreeSet<String>,
+    /// The paths that the module's code uses.
+    used_paths: BTreeSet<PathSegments>,
+}
+
+fn parse_file(file: &Path, dir: &Path, path: PathSegments, modules: &mut BTreeMap<PathSegments, Module>) {
+    let text = std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+    let parsed = syn::parse_file(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+    collect_module(&parsed.items, dir, path, modules);
+}
+
+fn collect_module(items: &[syn::Item], dir: &Path, path: PathSegments, modules: &mut BTreeMap<PathSegments, Module>) {
+    let mut module = Module::default();
+    for item in items {
+        if is_test(item) {
+            continue;
+        }
+        module.visit_item(item);
+        if let syn::Item::Mod(child) = item {
+            let name = child.ident.to_string();
+            let child_path: PathSegments = path.iter().cloned().chain([name.clone()]).collect();
+            let inner = dir.join(&name);
+            match &child.content {
+                Some((_, items)) => collect_module(items, &inner, child_path, modules),
+                None => {
+                    let files = [dir.join(format!("{name}.rs")), inner.join("mod.rs")];
+                    let file = files.into_iter().find(|file| file.is_file());
+                    // A module with a `#[path]` attribute is generated or belongs to another target.
+                    if let Some(file) = file {
+                        parse_file(&file, &inner, child_path, modules);
+                    }
+                }
+            }
+            module.children.insert(name);
+        }
+    }
+    modules.insert(path, module);
+}
+
+fn is_test(item: &syn::Item) -> bool {
+    let attributes = match item {
+        syn::Item::Mod(item) => &item.attrs,
+        syn::Item::Fn(item) => &item.attrs,
+        syn::Item::Use(item) => &item.attrs,
+        syn::Item::Impl(item) => &item.attrs,
+        _ => return false,
+    };
+    attributes.iter().any(|attribute| {
+        attribute.path().is_ident("cfg") && attribute.meta.require_list().is_ok_and(|list| list.tokens.to_string() == "test")
+    })
+}
+
+impl Module {
+    fn add_use_tree(&mut self, tree: &syn::UseTree, mut prefix: PathSegments) {
+        match tree {
+            syn::UseTree::Path(path) => {
+                prefix.push(path.ident.to_string());
+                self.add_use_tree(&path.tree, prefix);
+            }
+            syn::UseTree::Group(group) => group.items.iter().for_each(|tree| self.add_use_tree(tree, prefix.clone())),
+            syn::UseTree::Glob(_) => self.globs.push(prefix),
+            syn::UseTree::Name(name) if name.ident == "self" => {
+                let last = prefix.last().cloned().unwrap_or_default();
+                self.imports.insert(last, prefix);
+            }
+            syn::UseTree::Name(name) => {
+                prefix.push(name.ident.to_string());
+                self.imports.insert(name.ident.to_string(), prefix);
+            }
+            syn::UseTree::Rename(rename) => {
+                prefix.push(rename.ident.to_string());
+                self.imports.insert(rename.rename.to_string(), prefix);
+            }
+        }
+    }
+}
+
+impl<'ast> Visit<'ast> for Module {
+    fn visit_item(&mut self, item: &'ast syn::Item) {
+        let name = match item {
+            syn::Item::Const(item) => Some(&item.ident),
+            syn::Item::Enum(item) => Some(&item.ident),
+            syn::Item::Fn(item) => Some(&item.sig.ident),
+            syn::Item::Macro(item) => item.ident.as_ref(),
+            syn::Item::Static(item) => Some(&item.ident),
+            syn::Item::Struct(item) => Some(&item.ident),
+            syn::Item::Trait(item) => Some(&item.ident),
+            syn::Item::Type(item) => Some(&item.ident),
+            _ => None,
+        };
+        self.defined.extend(name.map(ToString::to_string));
+        match item {
+            syn::Item::Mod(_) => {}
+            syn::Item::Use(item) => self.add_use_tree(&item.tree, Vec::new()),
+            _ => visit::visit_item(self, item),
+        }
+    }
+
+    fn visit_path(&mut self, path: &'ast syn::Path) {
+        if path.leading_colon.is_none() {
+            self.used_paths.insert(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+        }
+        visit::visit_path(self, path);
+    }
+
+    fn visit_macro(&mut self, item: &'ast syn::Macro) {
+        self.used_paths.insert(item.path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+        self.scan_macro_tokens(item.tokens.clone());
+    }
+}
+
+impl Module {
+    /// Records every possible path in a macro's arguments, which are not parsed.
+    fn scan_macro_tokens(&mut self, tokens: impl IntoIterator<Item = proc_macro2::TokenTree>) {
+        let (mut path, mut colons) = (PathSegments::new(), 0);
+        for token in tokens {
+            match token {
+                proc_macro2::TokenTree::Punct(punct) if punct.as_char() == ':' => colons += 1,
+                proc_macro2::TokenTree::Ident(name) => {
+                    if colons != 2 && !path.is_empty() {
+                        self.used_paths.insert(std::mem::take(&mut path));
+                    }
+                    (colons, _) = (0, path.push(name.to_string()));
+                }
+                other => {
+                    self.used_paths.extend((!path.is_empty()).then(|| std::mem::take(&mut path)));
+                    colons = 0;
+                    if let proc_macro2::TokenTree::Group(group) = other {
+                        self.scan_macro_tokens(group.stream());
+                    }
+                }
+            }
+        }
+        self.used_paths.extend((!path.is_empty()).then_some(path));
+    }
+}
+
+/// Resolves a path, as written in module `scope`, to the module of this crate that defines the item.
+fn resolve_module(
+    modules: &BTreeMap<PathSegments, Module>,
+    scope: &PathSegments,
+    used_path: &[String],
+    depth: usize,
+) -> Option<PathSegments> {
+    let module = modules.get(scope)?;
+    let (first, rest) = used_path.split_first()?;
+    // Cyclic re-exports resolve to nothing.
+    if depth > 16 {
+        return None;
+    }
+    let child_path = |name: &String| scope.iter().cloned().chain([name.clone()]).collect::<PathSegments>();
+    let found = match first.as_str() {
+        "crate" => return resolve_module(modules, &PathSegments::new(), rest, depth + 1),
+        "self" => return resolve_module(modules, scope, rest, depth + 1),
+        "super" => return resolve_module(modules, &scope[..scope.len().checked_sub(1)?].to_vec(), rest, depth + 1),
+        _ if module.children.contains(first) && rest.is_empty() => return None,
+        _ if module.children.contains(first) => return resolve_module(modules, &child_path(first), rest, depth + 1),
+        _ if module.defined.contains(first) => return Some(scope.clone()),
+        _ => module.imports.get(first),
+    };
+    match found {
+        Some(from) if from.first() == Some(first) && from.len() == 1 => None,
+        Some(from) => resolve_module(modules, scope, &[from, rest].concat(), depth + 1),
+        None => module.globs.iter().find_map(|from| resolve_module(modules, scope, &[from, used_path].concat(), depth + 1)),
+    }
+}
