@@ -12,11 +12,11 @@ pub fn empty(ordering: Ordering) -> Kv {
 }
 
 /// Loads a snapshot. Both loaders must agree, and the loaded store must serve requests and produce a snapshot that loads again.
-pub fn check_image(ordering: Ordering, image: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
+pub fn check_state(ordering: Ordering, state: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
     let (mut kv, mut received) = (empty(ordering), empty(ordering));
     let mut loader = received.loader();
-    let in_parts = image.chunks(3).try_for_each(|part| loader.add(part.to_vec())).and_then(|()| loader.finish(&mut received));
-    let at_once = kv.load(&mut image.into_iter());
+    let in_parts = state.chunks(3).try_for_each(|part| loader.add(part.to_vec())).and_then(|()| loader.finish(&mut received));
+    let at_once = kv.load(&mut state.into_iter());
     assert_eq!(at_once.is_ok(), in_parts.is_ok(), "the loaders disagree: {at_once:?}, {in_parts:?}");
     at_once?;
     assert_eq!(kv.digest(), received.digest());

@@ -59,8 +59,8 @@ fn read_buckets(file: &[u8]) -> Result<(), BoltError> {
 }
 
 fn import(file: &[u8], raise: u64) -> bool {
-    let Ok(image) = import_etcd_file(file, FileOptions { skip_hash: true, raise }) else { return false };
-    store::check_image(Ordering::Total, image).expect("an imported store loads");
+    let Ok(state) = import_etcd_file(file, FileOptions { skip_hash: true, raise }) else { return false };
+    store::check_state(Ordering::Total, state).expect("an imported store loads");
     true
 }
 

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use concur_parser_fuzz::input::{join, pad_blocks, trim_blocks};
-use concur_store::log::{BLOCK, Disk, GroupId, Log, LogOptions, MemDisk};
+use concur_store::log::{BLOCK_BYTES, Disk, GroupId, Log, LogOptions, MemDisk};
 
 concur_parser_fuzz::target!(run, seeds);
 
@@ -13,7 +13,7 @@ const REPAIR: u8 = 1;
 /// The flag that names the last segment as the newest.
 const NAMED: u8 = 2;
 
-const SEGMENT_BYTES: usize = 4 * BLOCK;
+const SEGMENT_BYTES: usize = 4 * BLOCK_BYTES;
 const FRAME_HEADER_BYTES: usize = 48;
 
 fn options() -> LogOptions {
@@ -38,7 +38,7 @@ fn run(input: &[u8]) -> bool {
 }
 
 fn disk_of(flags: u8, blocks: &[u8]) -> MemDisk {
-    let (mut disk, mut stream) = (MemDisk::default(), pad_blocks(blocks, BLOCK));
+    let (mut disk, mut stream) = (MemDisk::default(), pad_blocks(blocks, BLOCK_BYTES));
     stream.resize(stream.len().next_multiple_of(SEGMENT_BYTES), 0);
     let first = u64_at(&stream, 16);
     for (index, segment) in (0..).zip(stream.chunks_mut(SEGMENT_BYTES)) {
@@ -47,7 +47,9 @@ fn disk_of(flags: u8, blocks: &[u8]) -> MemDisk {
             repair(segment, number);
         }
         disk.create(number, SEGMENT_BYTES as u64).and_then(|()| disk.write(number, 0, segment)).expect("the disk has space");
-        disk.sync(number).and_then(|()| if flags & NAMED != 0 { disk.name(number) } else { Ok(()) }).expect("the disk has no faults");
+        disk.sync(number)
+            .and_then(|()| if flags & NAMED != 0 { disk.record_newest(number) } else { Ok(()) })
+            .expect("the disk has no faults");
     }
     disk
 }
@@ -55,11 +57,11 @@ fn disk_of(flags: u8, blocks: &[u8]) -> MemDisk {
 /// Follows the tables in the log's `format` module.
 fn repair(segment: &mut [u8], number: u64) {
     segment[16..24].copy_from_slice(&number.to_le_bytes());
-    let header_crc = crc(0, &[&segment[8..12], &segment[16..BLOCK]]);
+    let header_crc = crc(0, &[&segment[8..12], &segment[16..BLOCK_BYTES]]);
     segment[12..16].copy_from_slice(&header_crc.to_le_bytes());
     let (start, seed) = (number.wrapping_mul(u64_at(segment, 24)), crc(0, &[&segment[48..56], &number.to_le_bytes()]));
     // From the end, because a frame's body may cover later blocks.
-    for offset in (BLOCK..SEGMENT_BYTES).step_by(BLOCK).rev() {
+    for offset in (BLOCK_BYTES..SEGMENT_BYTES).step_by(BLOCK_BYTES).rev() {
         let (header, rest) = segment[offset..].split_at_mut(FRAME_HEADER_BYTES);
         if !header.starts_with(b"FRAM") {
             continue;
@@ -90,8 +92,8 @@ fn seeds() -> Vec<Vec<u8>> {
     for step in 0..12 {
         log.append(GroupId(step % 2), b"record");
         match step {
-            1 => log.append(GroupId(2), &[0; BLOCK]),
-            3 => log.forget(GroupId(2)),
+            1 => log.append(GroupId(2), &[0; BLOCK_BYTES]),
+            3 => log.remove_group(GroupId(2)),
             4 | 7 => log.checkpoint(GroupId(step % 2), ["first of a checkpoint", "second"]),
             9 => log = Log::open(log.into_disk(), options()).expect("an intact log").0,
             _ => {}
@@ -107,7 +109,7 @@ fn seeds() -> Vec<Vec<u8>> {
             disk.read(number, 0, &mut segment).expect("the segment exists");
             stream.extend(segment);
         }
-        seeds.extend([NAMED, REPAIR].map(|flags| join(&[flags], trim_blocks(&stream, BLOCK))));
+        seeds.extend([NAMED, REPAIR].map(|flags| join(&[flags], trim_blocks(&stream, BLOCK_BYTES))));
     }
     seeds
 }

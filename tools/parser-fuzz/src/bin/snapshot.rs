@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use concur_core::GroupId;
-use concur_kv::{Ordering, image_summary};
+use concur_kv::{Ordering, state_summary};
 use concur_parser_fuzz::input::{join, split};
 use concur_parser_fuzz::store;
 use concur_peers::{Configuration, Member};
@@ -39,15 +39,15 @@ fn load(file: &[u8]) -> bool {
         assert!(!is_restorable);
         return false;
     };
-    let Ok(image) = concur_replica::fuzzing::read_image(entries) else { return false };
-    let summary = image.iter().find_map(|(key, value)| image_summary(key, value).ok()?);
-    store::check_image(summary.map_or(Ordering::Total, |(ordering, _)| ordering), image).is_ok() && is_restorable
+    let Ok(state) = concur_replica::fuzzing::read_image(entries) else { return false };
+    let summary = state.iter().find_map(|(key, value)| state_summary(key, value).ok()?);
+    store::check_state(summary.map_or(Ordering::Total, |(ordering, _)| ordering), state).is_ok() && is_restorable
 }
 
 fn write(pieces: &[&[u8]]) -> Vec<u8> {
     let header = SnapshotHeader { cluster: 1, node: 2, group: GroupId(0), mark: Bytes::from_static(b"mark") };
     let mut writer = SnapshotWriter::new(Vec::new(), &header).expect("a short mark");
-    pieces.chunks_exact(2).for_each(|entry| writer.entry(entry[0], entry[1]).expect("a short entry"));
+    pieces.chunks_exact(2).for_each(|entry| writer.write_entry(entry[0], entry[1]).expect("a short entry"));
     writer.finish().expect("memory takes every write")
 }
 
@@ -76,7 +76,7 @@ fn seeds() -> Vec<Vec<u8>> {
         let mut kv = store::empty(ordering);
         for command in store::commands() {
             kv.execute(&command, 0);
-            let entries = head.iter().cloned().chain(kv.image().map(|(key, value)| (stored_key(&key), value)));
+            let entries = head.iter().cloned().chain(kv.state_entries().map(|(key, value)| (stored_key(&key), value)));
             let pieces: Vec<Bytes> = entries.flat_map(|(key, value)| [key, value]).collect();
             let file = write(&pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>());
             seeds.extend([join(&[FILE], [&file]), join(&[REPAIRED_FILE], [&file]), join(&[ENTRIES], pieces)]);

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use concur_core::{EncodedEntries, Footprint, Mark, Protocol, RangeSet, ReadToken, Value, Wire};
-use concur_kv::{Asker, Command, Ordering, Query, Reply};
+use concur_kv::{Account, Command, Ordering, Query, Reply};
 use concur_parser_fuzz::round_trip::{check, check_envelope, check_normalized, find_variants};
 use concur_parser_fuzz::store;
 use concur_peers::{Change, Configuration, Member, Outcome};
@@ -18,8 +18,8 @@ type Decoder = fn(&Bytes) -> bool;
 static DECODERS: LazyLock<Vec<Decoder>> = LazyLock::new(|| {
     let mut decoders: Vec<Decoder> = vec![
         // An anonymous request is encoded without a user.
-        |bytes| check_normalized(bytes, |value| if let Command::As { asker: Asker::Nobody, command } = value { *command } else { value }),
-        |bytes| check_normalized(bytes, |value| if let Query::As { asker: Asker::Nobody, query } = value { *query } else { value }),
+        |bytes| check_normalized(bytes, |value| if let Command::As { asker: Account::Nobody, command } = value { *command } else { value }),
+        |bytes| check_normalized(bytes, |value| if let Query::As { asker: Account::Nobody, query } = value { *query } else { value }),
         check::<Reply>,
         check::<Configuration>,
         check::<Change>,
