@@ -30,6 +30,7 @@
 //!
 //! The client does not select the nearest member.
 
+mod aliases;
 mod cache;
 mod client;
 mod error;
@@ -42,6 +43,7 @@ mod store;
 mod token_tracker;
 mod watch;
 
+pub use aliases::*;
 pub use cache::{Cache, CacheOptions, Cached};
 pub use client::{Client, Options, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Freshness, HistoryMismatch, Level, ReadToken};

@@ -10,6 +10,7 @@
 //! The crate contains no protocol, performs no I/O and reads no clock: time and randomness are arguments ([`Time`], [`Rng`]). Transport,
 //! log truncation and membership belong to other crates.
 
+mod aliases;
 mod delay;
 mod encoded_entries;
 mod footprint;
@@ -30,6 +31,7 @@ mod units;
 mod value;
 pub mod wire;
 
+pub use aliases::*;
 pub use delay::*;
 pub use encoded_entries::{EncodedEntries, EntriesEncoder};
 pub use footprint::*;

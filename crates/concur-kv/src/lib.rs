@@ -31,6 +31,7 @@
 //! Not here: passwords and tokens, the watch hub, when to propose an expiry or a compaction, the request size limit, and gRPC apart from
 //! its status codes.
 
+mod aliases;
 mod auth;
 mod budget;
 mod command;
@@ -66,6 +67,7 @@ mod txn;
 mod validation;
 mod values;
 
+pub use aliases::*;
 pub use auth::*;
 pub use budget::{ANSWER_BYTES_MAX, Oversized};
 pub use command::*;

@@ -23,6 +23,7 @@
 //!
 //! Not here: drawing ([`concur_viz`]), the catalog of regions and running the chosen system ([`concur`]).
 
+mod aliases;
 mod candidate;
 mod closed_forms;
 mod comparison;
@@ -46,6 +47,7 @@ mod trial;
 mod verdict;
 mod warnings;
 
+pub use aliases::*;
 pub use candidate::Candidate;
 pub use comparison::Comparison;
 pub use curve::{Axis, Crossover, Curve, Measure};
@@ -61,9 +63,6 @@ pub use setting::{Setting, score};
 pub use standing::Standing;
 pub use successive_halving::SearchError;
 pub use trial::{Conditions, Trial, load, trial};
-
-#[doc(hidden)]
-pub use {comparison::Comparison as Found, curve::Crossover as Flip, fault::Fault as Harm, result::ResultRow as FoundRow};
 
 /// A scenario to begin with: five regions, and the loss of the largest.
 pub const EXAMPLE: &str = include_str!("example.toml");

@@ -22,6 +22,7 @@
 // Some items are used only by listeners and dialling, which need the `serve` feature.
 #![cfg_attr(not(feature = "serve"), allow(dead_code))]
 
+mod aliases;
 #[cfg(feature = "serve")]
 pub mod auth;
 #[cfg(feature = "serve")]

@@ -22,6 +22,9 @@ use concur_core::{BatchId, Delay, Phase, QuorumSystem, ReplicaId, ReplicaSet, St
 use concur_kv::Ordering;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use self::{LatencyMeasurement as Measured, WriteLatencies as Waited, measure_contended as contend, measure_uncontended as alone};
+
 /// Sites, and the round trips between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {

@@ -33,6 +33,7 @@
 //! assumed to detect corruption when it opens; the real engine's tests cover that. An incompatible version is modelled as a node whose
 //! messages cannot be read in either direction. Groups exist for the whole run.
 
+mod aliases;
 mod check;
 mod checkers;
 mod clients;
@@ -61,6 +62,7 @@ mod sweep;
 mod tracing;
 mod world;
 
+pub use aliases::*;
 pub use check::check;
 pub use checkers::ledger::Violation;
 pub use coverage::Coverage;

@@ -9,6 +9,9 @@ use crate::latency::{Topology, WriteLatencies, measure, measure_contended, measu
 use concur_core::Strategy;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use self::{PUBLISHED_RESULTS as PRINTED, PublishedLatency as Printed};
+
 /// The papers' results for each published table of round trips, by the table's name.
 pub const PUBLISHED_RESULTS: &[(&str, &str)] = &[
     ("sosp13-3", include_str!("../topologies/sosp13-3.published.csv")),

@@ -17,6 +17,7 @@
 //!
 //! Addresses determine whether TLS is used. HTTP and authorisation are implemented elsewhere.
 
+mod aliases;
 #[cfg(feature = "connections")]
 mod certificate_info;
 #[cfg(feature = "connections")]
@@ -57,6 +58,7 @@ mod x509;
 
 use std::path::PathBuf;
 
+pub use aliases::*;
 #[cfg(feature = "connections")]
 pub use dialer::{Connector, Dialer};
 pub use error::TlsError;

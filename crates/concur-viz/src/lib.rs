@@ -39,6 +39,7 @@
 //!
 //! Simulation, measurement, ranking, file input and animation are out of scope.
 
+mod aliases;
 mod annotated;
 mod canvas;
 mod chart;
@@ -66,6 +67,7 @@ mod validation_curve;
 #[cfg(test)]
 mod tests;
 
+pub use aliases::*;
 pub use annotated::Annotated;
 pub use crossovers::{ConfirmedCrossovers, Crossing, Crossovers};
 pub use fault_timeline::{FaultTimeline, Span};
@@ -83,6 +85,3 @@ pub use sequence_diagram::{Message, SequenceDiagram};
 pub use tail_latency::TailLatency;
 pub use unit::{Axis, Unit};
 pub use validation_curve::ValidationCurve;
-
-#[doc(hidden)]
-pub use {crossovers::Crossovers as Flip, palette::Palette as Pens, validation_curve::ValidationCurve as Knob};

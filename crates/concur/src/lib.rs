@@ -30,6 +30,7 @@
 //!
 //! This crate does not simulate systems or search for the best one. [`Scenario`] describes the input of that search; `concur-lab` runs it.
 
+mod aliases;
 #[cfg(feature = "serve")]
 mod certificates;
 mod cluster;
@@ -50,6 +51,7 @@ mod toml_reader;
 mod toml_writer;
 mod validation;
 
+pub use aliases::*;
 pub use cluster::{Cluster, RunningMember};
 pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
 pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
@@ -66,15 +68,13 @@ pub use concur_server::handle::{
 };
 pub use concur_server::node::{NodeError, NodeOptions};
 #[cfg(feature = "serve")]
-pub use concur_server::{HttpRules, auth::AuthOptions, offline, serve::ServeLimits};
+pub use concur_server::{HttpRules, auth::AuthOptions, serve::ServeLimits};
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};
 pub use launch::RunError;
 pub use prediction::{Latency, Prediction};
 pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
-#[doc(hidden)]
-pub use scenario::FailureScenario as Fear;
 pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};
 pub use security::Security;
 #[cfg(feature = "serve")]
@@ -91,8 +91,24 @@ pub mod membership {
     pub use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
 }
 
+/// Operations on files that no node is using: inspecting snapshots, restoring data directories, importing etcd's data, and recovering from
+/// the permanent loss of a quorum.
+///
+/// These operations bypass consensus. The operator is responsible for any data loss.
+#[cfg(feature = "serve")]
+pub mod offline {
+    pub use concur_server::offline::*;
+    #[doc(hidden)]
+    pub use concur_server::offline::{
+        RecoveredGroup as Forced, RestoredNamespace as Restored, SnapshotInfo as Held, inspect_file as look, inspect_snapshot as examine,
+        recover_as_sole_member as go_on_alone, reject_etcd_directory as refuse_etcd,
+    };
+}
+
 /// Watches on a store; see [`Store::watch`].
 pub mod watch {
+    #[doc(hidden)]
+    pub use crate::store::WatchStream as Watching;
     pub use crate::store::{Watch, WatchError, WatchStream};
     pub use concur_server::watch::KeyChange;
 }

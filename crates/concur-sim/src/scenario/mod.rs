@@ -41,6 +41,9 @@ mod player;
 
 pub use parse::Step;
 
+#[doc(hidden)]
+pub use self::ScenarioError as Fails;
+
 /// The reason why a scenario failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScenarioError {
