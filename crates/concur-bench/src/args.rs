@@ -153,7 +153,7 @@ pub struct ScaleArgs {
     pub dir: Option<PathBuf>,
     /// The binaries to compare.
     #[command(flatten)]
-    pub programs: BinaryArgs,
+    pub binaries: BinaryArgs,
     /// Number of concurrent writers, each with its own connection.
     #[arg(long, env = "CONCUR_BENCH_SCALE_CLIENTS", value_parser = parse_count, default_value = "1000", value_name = "N")]
     pub clients: usize,
@@ -197,7 +197,7 @@ pub struct PausesArgs {
     pub dir: Option<PathBuf>,
     /// The binaries to compare.
     #[command(flatten)]
-    pub programs: BinaryArgs,
+    pub binaries: BinaryArgs,
     /// Measure only Concur.
     #[arg(long, env = "CONCUR_BENCH_PAUSES_ALONE", conflicts_with = "etcd")]
     pub alone: bool,
@@ -247,7 +247,7 @@ pub struct LargeArgs {
     pub dir: Option<PathBuf>,
     /// The binaries to compare.
     #[command(flatten)]
-    pub programs: BinaryArgs,
+    pub binaries: BinaryArgs,
     /// Measure only Concur.
     #[arg(long, env = "CONCUR_BENCH_LARGE_ALONE", conflicts_with = "etcd")]
     pub alone: bool,
@@ -282,7 +282,7 @@ pub struct CompareArgs {
     pub dir: Option<PathBuf>,
     /// The binaries to compare.
     #[command(flatten)]
-    pub programs: BinaryArgs,
+    pub binaries: BinaryArgs,
     /// Compare etcd with itself, so that the ratios show this machine's measurement noise.
     #[arg(long, env = "CONCUR_BENCH_COMPARE_CALIBRATE", conflicts_with_all = ["concur", "strategy", "concur_args"])]
     pub calibrate: bool,

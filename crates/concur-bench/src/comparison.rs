@@ -187,7 +187,7 @@ fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str
         return Err(BenchError::Invalid("a comparison needs at least one workload and one client count".into()));
     };
     let mut baselines = select_baselines(args, workload, dir, log_progress)?;
-    let mut systems = binaries::strategy_systems(&args.programs)?;
+    let mut systems = binaries::strategy_systems(&args.binaries)?;
     if args.calibrate {
         baselines.truncate(1);
         systems = vec![SystemUnderTest { name: "etcd-again".into(), ..baselines[0].clone() }];
@@ -241,8 +241,8 @@ fn select_baselines(
     dir: &Path,
     log_progress: &mut impl FnMut(&str),
 ) -> Result<Vec<SystemUnderTest>, BenchError> {
-    let mut baselines = binaries::baseline_systems(&args.programs)?;
-    if args.programs.etcd.is_none() && baselines.len() > 2 {
+    let mut baselines = binaries::baseline_systems(&args.binaries)?;
+    if args.binaries.etcd.is_none() && baselines.len() > 2 {
         let older = baselines.split_off(1);
         let trial =
             [(Case { workload, clients: args.clients.iter().copied().fold(NODES, usize::max), placement: Placement::Spread }, None)];

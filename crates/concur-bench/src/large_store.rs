@@ -72,9 +72,9 @@ type StepOutcome = Result<(u64, Option<Latency>), BenchError>;
 pub(crate) fn run(args: &LargeArgs, log_progress: impl Fn(&str)) -> Result<LargeStoreReport, BenchError> {
     with_scratch_dir(args.dir.as_ref(), args.keep, |dir| {
         let machine = MachineInfo::detect(durable_filesystem(dir)?);
-        let theirs = if args.alone { None } else { Some(baseline_system(&args.programs)?) };
+        let theirs = if args.alone { None } else { Some(baseline_system(&args.binaries)?) };
         let turn = |system: SystemUnderTest| run_system(args, &with_quota(args, &system), &dir.join(&system.name), &log_progress);
-        let (ours, theirs) = (turn(concur_system(&args.programs)?)?, theirs.map(turn).transpose()?);
+        let (ours, theirs) = (turn(concur_system(&args.binaries)?)?, theirs.map(turn).transpose()?);
         Ok(LargeStoreReport { machine, nodes: args.nodes, keys: args.keys, value_bytes: args.value_bytes, ours, theirs })
     })
 }

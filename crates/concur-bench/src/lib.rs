@@ -218,7 +218,7 @@ mod tests {
         let Some(BenchCommand::Compare(compare)) = args.command else { panic!("{args:?}") };
         assert_eq!((compare.clients, compare.rounds), (vec![1, 1000], 7));
         assert_eq!(compare.workloads, [Workload::Put, Workload::Get]);
-        assert_eq!((compare.programs.etcd, compare.programs.concur_args), (Some("/bin/etcd".into()), vec!["--insecure".to_owned()]));
+        assert_eq!((compare.binaries.etcd, compare.binaries.concur_args), (Some("/bin/etcd".into()), vec!["--insecure".to_owned()]));
         let Some(BenchCommand::Compare(defaults)) = parse("compare").unwrap().command else { panic!("no subcommand") };
         assert_eq!((defaults.clients, defaults.rounds, defaults.workloads), (vec![1, 64, 256], 5, vec![Workload::Put]));
     }

@@ -83,8 +83,8 @@ pub(crate) fn run(args: &PausesArgs, mut log_progress: impl FnMut(&str)) -> Resu
 
 fn run_in_dir(args: &PausesArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<PausesReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
-    let ours = concur_system(&args.programs)?;
-    let theirs = if args.alone { None } else { Some(baseline_system(&args.programs)?) };
+    let ours = concur_system(&args.binaries)?;
+    let theirs = if args.alone { None } else { Some(baseline_system(&args.binaries)?) };
     let mut run = |system: &SystemUnderTest| run_system(args, system, &dir.join(&system.name), log_progress);
     let ours = run(&ours)?;
     let theirs = theirs.as_ref().map(run).transpose()?;

@@ -94,7 +94,7 @@ pub(crate) fn run(args: &ScaleArgs, mut log_progress: impl FnMut(&str)) -> Resul
 
 fn run_in_dir(args: &ScaleArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<ScaleReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
-    let (ours, theirs) = (concur_system(&args.programs)?, baseline_system(&args.programs)?);
+    let (ours, theirs) = (concur_system(&args.binaries)?, baseline_system(&args.binaries)?);
     let mut turn = |system: &SystemUnderTest| run_system(args, system, &dir.join(&system.name), log_progress);
     let (ours, theirs) = (turn(&ours)?, turn(&theirs)?);
     let machine = MachineInfo::detect(filesystem);

@@ -18,7 +18,7 @@ pub(crate) struct Members {
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "default", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -41,7 +41,7 @@ struct MemberRow {
 impl Members {
     pub(crate) fn run(self) -> Outcome {
         block_on(async {
-            let connection = self.reach.connect().await?;
+            let connection = self.connect_args.connect().await?;
             let status = native_status(&connection).await;
             let group = status.as_ref().and_then(|status| status.groups.iter().find(|group| group.namespace == self.namespace));
             let rows = match (group, &status) {
@@ -148,7 +148,7 @@ fn role(member: &pb::Member) -> &'static str {
 #[derive(Debug, Args)]
 pub(crate) struct Status {
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -171,11 +171,11 @@ pub(crate) const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 impl Status {
     pub(crate) fn run(self) -> Outcome {
         block_on(async {
-            let mut members = self.reach.connect().await?.members().await?;
-            fill_missing_addresses(&self.reach, &mut members).await;
+            let mut members = self.connect_args.connect().await?.members().await?;
+            fill_missing_addresses(&self.connect_args, &mut members).await;
             let (mut tasks, ids) = (Vec::new(), members.iter().map(|member| member.id).collect::<Vec<_>>());
             for member in members {
-                tasks.push(tokio::spawn(fetch_report(self.reach.clone(), member, ids.clone())));
+                tasks.push(tokio::spawn(fetch_report(self.connect_args.clone(), member, ids.clone())));
             }
             let mut reports = Vec::new();
             for report in tasks {

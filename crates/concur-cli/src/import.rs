@@ -28,9 +28,9 @@ pub(crate) struct Etcd {
     #[arg(long, env = "CONCUR_ACCEPT_LOSS")]
     accept_loss: bool,
     #[command(flatten)]
-    founder: NewMemberArgs,
+    new_member: NewMemberArgs,
     #[command(flatten)]
-    raised: BumpRevisionArgs,
+    bump_args: BumpRevisionArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -54,8 +54,8 @@ impl Etcd {
             );
         }
         // A database in a data directory has no trailing hash.
-        let file_options = FileOptions { skip_hash: true, raise: self.raised.bump_revision };
-        let member = self.founder.restore(std::slice::from_ref(&choice.database), file_options)?;
+        let file_options = FileOptions { skip_hash: true, raise: self.bump_args.bump_revision };
+        let member = self.new_member.restore(std::slice::from_ref(&choice.database), file_options)?;
         let mut value = member.to_json();
         value["etcd"] = json!({
             "taken": choice.directory.display().to_string(),

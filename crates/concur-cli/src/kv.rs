@@ -39,9 +39,9 @@ pub(crate) struct Get {
     #[arg(long, env = "CONCUR_VALUE_ONLY", conflicts_with_all = ["keys_only", "count_only"])]
     value_only: bool,
     #[command(flatten)]
-    namespaced: NamespaceArgs,
+    namespace_args: NamespaceArgs,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -49,7 +49,7 @@ pub(crate) struct Get {
 impl Get {
     pub(crate) fn run(self) -> Outcome {
         block_on(async {
-            let store = Store::open(&self.reach, &self.namespaced).await?;
+            let store = Store::open(&self.connect_args, &self.namespace_args).await?;
             let (key, range_end) = self.keys.range();
             let (revision, limit) = (self.revision, self.limit);
             let (keys_only, count_only) = (self.keys_only, self.count_only);
@@ -115,9 +115,9 @@ pub(crate) struct Put {
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
     #[command(flatten)]
-    namespaced: NamespaceArgs,
+    namespace_args: NamespaceArgs,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -129,7 +129,7 @@ impl Put {
             None => read_stdin()?,
         };
         block_on(async {
-            let store = Store::open(&self.reach, &self.namespaced).await?;
+            let store = Store::open(&self.connect_args, &self.namespace_args).await?;
             let key = self.key.as_encoded_bytes().to_vec().into();
             let (lease, prev_kv) = (self.lease.unwrap_or(0), self.previous);
             let put = pb::PutRequest { key, value: value.into(), lease, prev_kv, ..Default::default() };
@@ -166,9 +166,9 @@ pub(crate) struct Del {
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
     #[command(flatten)]
-    namespaced: NamespaceArgs,
+    namespace_args: NamespaceArgs,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -176,7 +176,7 @@ pub(crate) struct Del {
 impl Del {
     pub(crate) fn run(self) -> Outcome {
         block_on(async {
-            let store = Store::open(&self.reach, &self.namespaced).await?;
+            let store = Store::open(&self.connect_args, &self.namespace_args).await?;
             let (key, range_end) = self.keys.range();
             let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: self.previous };
             let Stamped { value: response, stamp } = store.delete(delete).await?;

@@ -44,7 +44,7 @@ pub(crate) struct Grant {
     #[arg(long, env = "CONCUR_LEASE", value_parser = parse_lease_id, value_name = "ID")]
     id: Option<i64>,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -58,7 +58,7 @@ fn parse_ttl(text: &str) -> Result<i64, String> {
 
 impl Grant {
     async fn run(self) -> Outcome {
-        let connection = self.reach.connect().await?;
+        let connection = self.connect_args.connect().await?;
         let grant = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
         let response = connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_grant(grant)).await?;
         let value = json!({ "id": format_lease_id(response.id), "seconds": response.ttl });
@@ -73,14 +73,14 @@ pub(crate) struct Revoke {
     #[arg(value_parser = parse_lease_id)]
     id: i64,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl Revoke {
     async fn run(self) -> Outcome {
-        let connection = self.reach.connect().await?;
+        let connection = self.connect_args.connect().await?;
         connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
         self.output.print(&json!({ "revoked": format_lease_id(self.id) }), |_| format!("revoked {}\n", format_lease_id(self.id)))
     }
@@ -96,7 +96,7 @@ pub(crate) struct KeepAlive {
     #[arg(long, env = "CONCUR_ONCE")]
     once: bool,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -104,7 +104,7 @@ pub(crate) struct KeepAlive {
 impl KeepAlive {
     async fn run(self) -> Outcome {
         loop {
-            let connection = self.reach.connect().await?;
+            let connection = self.connect_args.connect().await?;
             let seconds = connection.call(RequestKind::Write, renew(&connection, self.id)).await?;
             if seconds <= 0 {
                 return Err(Failure::new(
@@ -141,14 +141,14 @@ pub(crate) struct TimeToLive {
     #[arg(long, env = "CONCUR_KEYS")]
     keys: bool,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl TimeToLive {
     async fn run(self) -> Outcome {
-        let connection = self.reach.connect().await?;
+        let connection = self.connect_args.connect().await?;
         let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_time_to_live(request)).await?;
         if response.ttl < 0 {
@@ -172,14 +172,14 @@ impl TimeToLive {
 #[derive(Debug, Args)]
 pub(crate) struct List {
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl List {
     async fn run(self) -> Outcome {
-        let connection = self.reach.connect().await?;
+        let connection = self.connect_args.connect().await?;
         let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_leases(pb::LeaseLeasesRequest {})).await?;
         let ids: Vec<String> = response.leases.iter().map(|lease| format_lease_id(lease.id)).collect();
         let value = Value::Array(ids.iter().map(|id| json!({ "id": id })).collect());

@@ -34,18 +34,18 @@ pub(crate) enum Alarm {
 #[derive(Debug, Args)]
 pub(crate) struct MaintenanceArgs {
     #[command(flatten)]
-    namespaced: NamespaceArgs,
+    namespace_args: NamespaceArgs,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl Compact {
     pub(crate) fn run(self) -> Outcome {
-        let MaintenanceArgs { namespaced, reach: connect_args, output } = self.target;
+        let MaintenanceArgs { namespace_args, connect_args, output } = self.target;
         block_on(async {
-            let revision = match Store::open(&connect_args, &namespaced).await? {
+            let revision = match Store::open(&connect_args, &namespace_args).await? {
                 Store::Native(native) => native.compact(self.revision).await?,
                 Store::Etcd(connection) => Some(compact(&connection, self.revision).await?),
             };
@@ -79,7 +79,7 @@ impl Alarm {
         let (Self::List(target) | Self::Disarm(target)) = self;
         block_on(async {
             let mut names = Vec::new();
-            match Store::open(&target.reach, &target.namespaced).await? {
+            match Store::open(&target.connect_args, &target.namespace_args).await? {
                 Store::Native(native) => {
                     for armed in native.alarms().await? {
                         if is_disarm {

@@ -58,7 +58,7 @@ struct ChangeArgs {
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -93,12 +93,12 @@ pub(crate) struct Add {
     #[arg(value_parser = endpoint)]
     peer_url: String,
     #[command(flatten)]
-    place: PlacementArgs,
+    placement: PlacementArgs,
     /// Add the member as a non-voting learner (observer)
     #[arg(long, env = "CONCUR_OBSERVER")]
     observer: bool,
     #[command(flatten)]
-    waiting: WaitArgs,
+    wait_args: WaitArgs,
     #[command(flatten)]
     common: ChangeArgs,
 }
@@ -122,9 +122,9 @@ pub(crate) struct Replace {
     #[arg(value_parser = endpoint)]
     peer_url: Option<String>,
     #[command(flatten)]
-    place: PlacementArgs,
+    placement: PlacementArgs,
     #[command(flatten)]
-    waiting: WaitArgs,
+    wait_args: WaitArgs,
     #[command(flatten)]
     common: ChangeArgs,
 }
@@ -230,9 +230,10 @@ impl Strategy {
 
 impl Add {
     fn run(self) -> Outcome {
-        let Self { name, peer_url, place, observer, waiting, common } = self;
-        let newcomer = place.newcomer(&name, peer_url);
-        let pending = (waiting.wait && !observer).then(|| PendingVoter { name: name.clone(), replaces: None, timeout: waiting.wait_time });
+        let Self { name, peer_url, placement, observer, wait_args, common } = self;
+        let newcomer = placement.newcomer(&name, peer_url);
+        let pending =
+            (wait_args.wait && !observer).then(|| PendingVoter { name: name.clone(), replaces: None, timeout: wait_args.wait_time });
         let change = |_: &GroupView| Ok(Change::Add { newcomer: newcomer.clone(), votes: !observer });
         let summary = match (observer, pending.is_some()) {
             (true, _) => format!("{name} is a learner (observer)"),
@@ -245,17 +246,17 @@ impl Add {
 
 impl Replace {
     fn run(self) -> Outcome {
-        let Self { name, new_name, peer_url, place, waiting, common } = self;
-        let newcomer = new_name.zip(peer_url).map(|(new_name, peer_url)| place.newcomer(&new_name, peer_url));
+        let Self { name, new_name, peer_url, placement, wait_args, common } = self;
+        let newcomer = new_name.zip(peer_url).map(|(new_name, peer_url)| placement.newcomer(&new_name, peer_url));
         let voter_name = newcomer.as_ref().map_or(&name, |newcomer| &newcomer.name).clone();
         let replaced = newcomer.is_some().then(|| name.clone());
-        let summary = match (&replaced, waiting.wait) {
+        let summary = match (&replaced, wait_args.wait) {
             (Some(_), true) => format!("{voter_name} has replaced {name}"),
             (Some(_), false) => format!("{voter_name} is a member, and replaces {name} once it has caught up"),
             (None, true) => format!("{name} is rebuilt and votes"),
             (None, false) => format!("{name} votes again once it is rebuilt"),
         };
-        let pending = waiting.wait.then_some(PendingVoter { name: voter_name, replaces: replaced, timeout: waiting.wait_time });
+        let pending = wait_args.wait.then_some(PendingVoter { name: voter_name, replaces: replaced, timeout: wait_args.wait_time });
         let change = |view: &GroupView| {
             let id = view.find(&name)?.id;
             Ok(match newcomer.clone() {
@@ -351,9 +352,9 @@ impl ChangeArgs {
     ) -> Outcome {
         block_on(async move {
             let steps = match self.namespace.as_str() {
-                "" => coverage.plan(&self.reach, &change).await?,
+                "" => coverage.plan(&self.connect_args, &change).await?,
                 namespace => {
-                    let target = Target { namespace: namespace.into(), connect_args: self.reach.clone() };
+                    let target = Target { namespace: namespace.into(), connect_args: self.connect_args.clone() };
                     // A script may follow a command without `--namespace` by one for each further namespace.
                     let is_applied = namespace != "default" && coverage.is_applied(&target.connect_to_voter().await?.1);
                     vec![(target, if is_applied { Step::Await } else { Step::Propose })]

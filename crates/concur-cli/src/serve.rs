@@ -92,7 +92,7 @@ pub(crate) struct Serve {
     #[command(flatten)]
     tls: tls::TlsArgs,
     #[command(flatten)]
-    front: frontend::FrontendArgs,
+    frontend: frontend::FrontendArgs,
     /// Size of new log segments
     #[arg(long, env = "CONCUR_LOG_SEGMENT_BYTES", value_parser = parse_byte_size, value_name = "SIZE", hide_short_help = true)]
     log_segment_bytes: Option<u64>,
@@ -147,7 +147,7 @@ impl Serve {
             advertise_client: addresses("--advertise-client-urls", &self.advertise_client_urls)?,
             joins: self.initial_cluster_state == ClusterState::Existing,
             retention: self.retention()?,
-            listen_metrics: addresses("--listen-metrics-urls", &self.front.listen_metrics_urls)?,
+            listen_metrics: addresses("--listen-metrics-urls", &self.frontend.listen_metrics_urls)?,
             auth: AuthOptions {
                 auth_token: self.auth_token.clone(),
                 token_ttl: Duration::from_secs(self.auth_token_ttl),
@@ -159,7 +159,7 @@ impl Serve {
             distances: self.distance.iter().cloned().collect(),
             ..ServeOptions::default()
         };
-        self.front.apply(&mut options);
+        self.frontend.apply(&mut options);
         if !system.insecure {
             require_loopback_or_tls(options.listen_peer.iter().chain(&options.listen_client).chain(&options.listen_metrics))?;
         }
@@ -207,7 +207,7 @@ impl Serve {
             || lists.iter().any(|urls| !urls.is_empty())
             || self.initial_cluster_state == ClusterState::Existing
             || !self.distance.is_empty()
-            || self.front.threads > 1
+            || self.frontend.threads > 1
             || self.group_threads > 1
     }
 

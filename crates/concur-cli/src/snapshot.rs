@@ -50,12 +50,12 @@ pub(crate) struct Restore {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     #[command(flatten)]
-    founder: NewMemberArgs,
+    new_member: NewMemberArgs,
     /// Skip the SHA-256 check of an etcd snapshot; a database copied from a data directory has no hash
     #[arg(long, env = "CONCUR_SKIP_HASH_CHECK")]
     skip_hash_check: bool,
     #[command(flatten)]
-    raised: BumpRevisionArgs,
+    bump_args: BumpRevisionArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -152,8 +152,8 @@ impl Status {
 
 impl Restore {
     fn run(self) -> Outcome {
-        let file_options = FileOptions { skip_hash: self.skip_hash_check, raise: self.raised.bump_revision };
-        let member = self.founder.restore(&self.files, file_options)?;
+        let file_options = FileOptions { skip_hash: self.skip_hash_check, raise: self.bump_args.bump_revision };
+        let member = self.new_member.restore(&self.files, file_options)?;
         self.output.print(&member.to_json(), |_| member.text() + RESTORE_NEXT_STEPS)
     }
 }

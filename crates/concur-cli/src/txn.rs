@@ -29,7 +29,7 @@ pub(crate) struct Txn {
     #[arg(long = "else", env = "CONCUR_ELSE", value_parser = parse_operation, value_name = "OPERATION")]
     failure: Vec<pb::RequestOp>,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -45,7 +45,7 @@ impl Txn {
             return Err(Failure::new(Exit::Usage, "the transaction has no operations: add --then or --else"));
         }
         block_on(async {
-            let connection = self.reach.connect().await?;
+            let connection = self.connect_args.connect().await?;
             let txn = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
             let answer = connection.call(RequestKind::Write, client!(KvClient, connection).txn(txn)).await?;
             let stamp = etcd_stamp(Freshness::Strong, answer.header.as_ref());

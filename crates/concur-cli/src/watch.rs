@@ -30,9 +30,9 @@ pub(crate) struct Watch {
     #[arg(long, env = "CONCUR_COUNT", value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
-    namespaced: NamespaceArgs,
+    namespace_args: NamespaceArgs,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -40,11 +40,11 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn run(self) -> Outcome {
         block_on(async {
-            if let Some(namespace) = &self.namespaced.namespace {
+            if let Some(namespace) = &self.namespace_args.namespace {
                 return self.run_native(namespace).await;
             }
             let mut state = WatchState { next_revision: self.revision, events_remaining: self.count, has_response: false };
-            let mut connection = self.reach.connect().await?;
+            let mut connection = self.connect_args.connect().await?;
             loop {
                 state.has_response = false;
                 match self.follow(&connection, &mut state).await {
@@ -59,7 +59,7 @@ impl Watch {
                         &format!("lost the connection to {}; resuming the watch at revision {}", connection.endpoint, state.next_revision),
                     ),
                 }
-                connection = self.reach.connect().await?;
+                connection = self.connect_args.connect().await?;
             }
         })
     }
@@ -68,7 +68,7 @@ impl Watch {
     async fn run_native(&self, namespace: &str) -> Outcome {
         let (key, range_end) = self.keys.range();
         let revision = u64::try_from(self.revision).unwrap_or(0);
-        let mut events = NativeStore::open(&self.reach, namespace).await?.watch(key, range_end, revision, self.previous).await?;
+        let mut events = NativeStore::open(&self.connect_args, namespace).await?.watch(key, range_end, revision, self.previous).await?;
         let mut remaining = self.count;
         loop {
             for event in events.next().await? {

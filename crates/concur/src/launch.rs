@@ -221,7 +221,11 @@ impl System {
             return Err(RunError::Io { what, source: std::io::ErrorKind::Unsupported.into() });
         }
         let local = concur_server::node::InProcessTransport::default();
-        Ok(self.members.iter().map(|member| MemberTransport { name: member.name.clone(), wires: Wires::Local(local.clone()) }).collect())
+        Ok(self
+            .members
+            .iter()
+            .map(|member| MemberTransport { name: member.name.clone(), wires: PeerTransport::InProcess(local.clone()) })
+            .collect())
     }
 }
 

@@ -35,7 +35,7 @@ pub(crate) struct Save {
     #[arg(long, env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
     #[command(flatten)]
-    reach: ConnectArgs,
+    connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -57,7 +57,7 @@ impl Save {
 
     fn run_concur(self) -> Outcome {
         block_on(async move {
-            let connection = self.reach.connect().await?;
+            let connection = self.connect_args.connect().await?;
             let mut client = client!(ConcurClient, connection);
             let chunks = connection.call(RequestKind::Read, client.snapshot(SnapshotRequest { namespace: self.namespace.clone() })).await?;
             let temporary = temporary_path(&self.file);
@@ -87,7 +87,7 @@ impl Save {
             ));
         }
         block_on(async move {
-            let connection = self.reach.connect().await?;
+            let connection = self.connect_args.connect().await?;
             let mut client = client!(MaintenanceClient, connection);
             let chunks = connection.call(RequestKind::Read, client.snapshot(etcdserverpb::SnapshotRequest {})).await?;
             let temporary = temporary_path(&self.file);
