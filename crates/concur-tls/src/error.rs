@@ -87,7 +87,7 @@ pub enum TlsError {
         /// The supported values.
         known: String,
     },
-    /// Generating a self-signed certificate failed.
+    /// Generating or writing a self-signed certificate failed.
     #[error("cannot generate a certificate: {0}")]
     Making(String),
 }

@@ -13,7 +13,7 @@ use time::{Duration, OffsetDateTime};
 ///
 /// # Errors
 ///
-/// Fails if the certificate cannot be generated or written.
+/// Returns [`TlsError::Making`] if the certificate cannot be generated or written.
 pub fn self_signed(directory: &Path, hosts: &[String], years: u32) -> Result<(PathBuf, PathBuf), TlsError> {
     let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
     let is_valid = |chain: Vec<_>| chain.first().is_some_and(|first| certificate_info::validity_error(first, SystemTime::now()).is_none());
@@ -34,7 +34,9 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u32) -> Result<(Pa
     let written = written
         .and_then(|()| write_private(&key, pair.serialize_pem().as_bytes()))
         .and_then(|()| write_private(&certificate, generated.pem().as_bytes()));
-    written.map_err(|source| TlsError::Unreadable { what: "certificate directory", path: directory.into(), source })?;
+    written.map_err(|error| {
+        TlsError::Making(format!("cannot write to {}: {error}. Check the path, and its permissions for this user", directory.display()))
+    })?;
     Ok((certificate, key))
 }
 
@@ -45,4 +47,17 @@ fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     std::fs::rename(&next, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unwritable_directory_is_reported_as_a_write_error() {
+        // No user can create a directory below a regular file.
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml/certificates");
+        let error = self_signed(&directory, &["localhost".to_owned()], 1).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("cannot generate a certificate: cannot write to {}: ", directory.display())), "{error}");
+    }
 }

@@ -442,7 +442,7 @@ fn check_region_loss(system: &System, out: &mut Vec<Finding>) {
             quorums.voters.len(),
             regions.len()
         );
-        let why = "with two regions, one always holds at least half of the votes";
+        let why = "`regions_lost` requires a quorum to remain even if the regions with the most votes are lost";
         let fix =
             format!("spread the voters over at least {} regions, each with less than half of the votes", 2 * system.goals.regions_lost + 1);
         let spellings: std::collections::BTreeSet<&String> = system.members.iter().map(|member| &member.region).collect();

@@ -29,7 +29,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use worker::{Plan, SharedState, Targets};
 
-/// Sends the same calls to Concur and to etcd and compares the responses. Exits with 0 if they match and 1 if they differ.
+/// Sends the same calls to Concur and to etcd and compares the responses. Exits with 1 if they differ reproducibly, and with 0 if they
+/// match or a difference does not recur in a rerun.
 #[derive(Debug, Parser)]
 #[command(name = "concur-fuzz", version)]
 struct Arguments {

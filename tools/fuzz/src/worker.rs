@@ -238,7 +238,10 @@ async fn check_sequence(shared: &SharedState, harness: &mut Harness<'_>, number:
 }
 
 fn print_difference(shared: &SharedState, number: u64, calls: &[(usize, Call)], difference: &Difference, is_unreproducible: bool) {
-    let mut text = format!("\n-- sequence {number}{}\n", if is_unreproducible { ": differed once, but not when rerun" } else { "" });
+    let mut text = format!(
+        "\n-- sequence {number}{}\n",
+        if is_unreproducible { ": differed once, but not when rerun; this does not affect the exit code" } else { "" }
+    );
     // An unreproducible sequence cannot be shrunk, so show only its last calls.
     let skipped = if is_unreproducible { difference.index.saturating_sub(12) } else { 0 };
     for (index, (position, call)) in calls.iter().enumerate().take(difference.index + 1).skip(skipped) {
