@@ -253,9 +253,10 @@ mod tests {
 
     #[test]
     fn error_names_the_unreachable_endpoint() {
-        let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        drop(listener);
+        // A socket that never listens reserves the port and refuses connections. A closed listener could survive in a forked child.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = socket.local_addr().unwrap().port();
         let args = parse(&format!("--endpoints 127.0.0.1:{port} --warm-up 0s --duration 1ms")).unwrap();
         let error = measure(&args.load).unwrap_err();
         assert_eq!(error.exit_code(), 2);

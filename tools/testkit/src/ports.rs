@@ -3,9 +3,10 @@
 //! Ports are reserved in blocks. A process owns a block for as long as it has the block's first port bound for UDP, so the kernel
 //! arbitrates between processes and releases the blocks of one that is killed. `testkit.py` follows the same protocol.
 
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
+use tokio::net::TcpSocket;
 
 /// Below the ephemeral ports (from 32768 on Linux, 49152 elsewhere), so that no outgoing connection takes a reserved port, and above
 /// the fixed ports of `tests/released` and of `concur demo`.
@@ -33,7 +34,7 @@ impl PortReservation {
     pub(crate) fn next_address(&mut self) -> String {
         loop {
             // Programs that do not use the testkit may listen in a block too.
-            if let Some(port) = self.unused.find(|&port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()) {
+            if let Some(port) = self.unused.find(|&port| probe(port).is_ok()) {
                 return format!("127.0.0.1:{port}");
             }
             self.reserve_block();
@@ -48,10 +49,20 @@ impl PortReservation {
     }
 }
 
+/// Binds a port as a server would, but does not listen. A child that another thread forks holds the socket until it calls `exec`, and a
+/// listening socket would block the port for that long.
+fn probe(port: u16) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+    Ok(socket)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+    use std::net::TcpListener;
 
     #[test]
     fn concurrent_reservations_share_no_port() {
@@ -62,6 +73,14 @@ mod tests {
         let reserved = std::thread::scope(|scope| [(); 4].map(|()| scope.spawn(reserve)).map(|thread| thread.join().unwrap()));
         let distinct: BTreeSet<_> = reserved.iter().flat_map(|(addresses, _)| addresses).collect();
         assert_eq!(distinct.len(), 4 * 3 * usize::from(BLOCK_LEN));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn open_probe_does_not_block_a_server() {
+        let address: std::net::SocketAddr = free_address().parse().unwrap();
+        let _inherited = probe(address.port()).unwrap();
+        TcpListener::bind(address).unwrap();
     }
 
     #[test]

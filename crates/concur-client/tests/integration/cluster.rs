@@ -179,9 +179,10 @@ async fn clients_and_watches_fail_over_when_their_member_stops() {
 
 #[tokio::test]
 async fn refused_connection_reports_not_applied() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    // A socket that never listens reserves the port and refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
     let store = Store::open(Options { timeout: Duration::from_millis(300), ..Options::new([address.clone()]) }).unwrap();
     let error = store.put("k", "v").await.unwrap_err();
     assert!(matches!(&error, ClientError::NotDone(last) if last.contains(&address)), "{error}");
