@@ -104,6 +104,21 @@ pub struct Stamped<T> {
 }
 
 /// A client of one namespace. Clones share the session, the connections, the retry budget and the read token.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example() -> Result<(), concur_client::ClientError> {
+/// use concur_client::{Client, Level, Options};
+///
+/// // The namespace's state machine defines the encoding of commands, queries and replies.
+/// let client = Client::open(Options::new(["127.0.0.1:2379"]))?;
+/// client.execute("increment".into()).await?;
+/// let count = client.read(Level::Strong, "count".into()).await?;
+/// println!("{:?}, served by {}", count.value, count.stamp.name);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) inner: Arc<ClientInner>,

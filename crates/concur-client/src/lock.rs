@@ -75,6 +75,19 @@ impl Store {
     /// # Errors
     ///
     /// Any error of [`Store::lease`], [`Store::txn`] or [`Store::get`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
+    /// # async fn write_report(_: concur_client::FencingToken) {}
+    /// let lock = store.lock("locks/report", std::time::Duration::from_secs(10)).await?;
+    /// // The resource must reject a token that is smaller than the largest it has received.
+    /// write_report(lock.token()).await;
+    /// lock.release().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Lock, ClientError> {
         let key = key.into();
         loop {

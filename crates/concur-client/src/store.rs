@@ -13,6 +13,20 @@ use concur_kv::{
 use std::time::Duration;
 
 /// A client of a key-value namespace.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example() -> Result<(), concur_client::ClientError> {
+/// use concur_client::{Level, Options, Store};
+///
+/// let store = Store::open(Options::new(["127.0.0.1:2379"]))?;
+/// store.put("greeting", "hello").await?;
+/// assert!(store.get("greeting", Level::Strong).await?.value.is_some());
+/// store.delete("greeting").await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct Store {
     client: Client,
@@ -155,6 +169,20 @@ impl Store {
     /// - [`ClientError::Compacted`] if the start revision has been compacted.
     /// - [`ClientError::Refused`] if the watch is rejected, for example in a namespace ordered per key.
     /// - [`ClientError::NotDone`] if no member accepts the watch within the timeout.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
+    /// use concur_client::Watch;
+    ///
+    /// let mut watcher = store.watch(Watch { key: "jobs/".into(), range_end: "jobs0".into(), ..Watch::default() }).await?;
+    /// for change in watcher.next().await? {
+    ///     println!("{:?} is {:?} at revision {}", change.key, change.value, change.revision);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn watch(&self, watch: Watch) -> Result<Watcher, ClientError> {
         Watcher::open(self.client.clone(), watch).await
     }
@@ -165,6 +193,21 @@ impl Store {
     /// # Errors
     ///
     /// As for [`execute`](Self::execute).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
+    /// use concur_client::kv::Put;
+    /// use std::time::Duration;
+    ///
+    /// let lease = store.lease(Duration::from_secs(10)).await?;
+    /// store.put_with(Put { key: "workers/1".into(), value: "idle".into(), lease: lease.id(), ..Put::default() }).await?;
+    /// // Revoking the lease deletes the key.
+    /// lease.revoke().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
         Lease::grant(self, ttl).await
     }

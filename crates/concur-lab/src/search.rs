@@ -101,6 +101,15 @@ impl<'s> Search<'s> {
     ///
     /// # Errors
     /// As [`provisional`](Self::provisional), and C083 if no candidate carries the workload.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// let scenario = concur::Scenario::from_toml(concur_lab::EXAMPLE)?;
+    /// let comparison = concur_lab::Search::new(&scenario)?.crossovers(false).run()?;
+    /// println!("{}", comparison.result().system_toml);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn run(self) -> Result<Comparison<'s>, SearchError> {
         let Ranking { setting, candidates, evaluated } = self.ranking()?.clone();
         let Self { setting: unconstrained, runner, crossovers, .. } = self;

@@ -80,7 +80,19 @@ pub struct Progress {
     pub took: Duration,
 }
 
-/// Runs the seeds; `progress` is called a few times a second.
+/// Runs the seeds; `progress` is called a few times a second. A seed that violates an invariant is reported in [`Sweep::failures`].
+///
+/// # Examples
+///
+/// ```no_run
+/// use concur_sim::{Options, SweepConfig, sweep};
+///
+/// let strategy = concur_decision::find("raft").expect("a registered strategy");
+/// let result = sweep(&SweepConfig::new(Options::new(strategy), 0, 1_000), |_progress| {});
+/// for failure in &result.failures {
+///     println!("seed {}: {}\nreplay: {}", failure.seed, failure.message, failure.replay);
+/// }
+/// ```
 pub fn sweep(config: &SweepConfig, mut progress: impl FnMut(Progress)) -> Sweep {
     let started = Instant::now();
     let (next, done, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));

@@ -76,6 +76,21 @@ impl System {
     /// # Errors
     ///
     /// Returns [`RunError::Invalid`] if the system fails validation, and [`RunError::Node`] or [`RunError::Io`] if a member cannot start.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur::{Network, System};
+    ///
+    /// let cluster = System { network: Network::InProcess, ..System::default() }.concur().await?;
+    /// cluster.ready().await?;
+    /// let store = cluster.members()[0].store("default").ok_or("not a voter")?;
+    /// store.put("greeting", "hello").await?;
+    /// cluster.stop().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
         let quota_bytes = self.limits.quota_bytes;
         self.start_all(Arc::new(move |options, wires| Node::open_store(options, quota_bytes, wires))).await
@@ -86,6 +101,24 @@ impl System {
     /// # Errors
     ///
     /// The same as for [`System::concur`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example<Counter: concur::StateMachine + Default>() -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur::{Network, Session, System};
+    /// use std::time::Duration;
+    ///
+    /// let system = System { network: Network::InProcess, ..System::default() };
+    /// let cluster = system.concur_with(|_namespace| Counter::default()).await?;
+    /// cluster.ready().await?;
+    /// let handle = cluster.members()[0].handle("default").ok_or("not a voter")?;
+    /// let timeout = Duration::from_secs(5);
+    /// let mut session = Session::open(&handle, timeout).await?;
+    /// let reply = session.execute(&handle, "increment".into(), timeout).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn concur_with<M, F>(&self, factory: F) -> Result<Cluster<M>, RunError>
     where
         M: StateMachine,

@@ -71,6 +71,19 @@ impl System {
     /// # Errors
     ///
     /// Fails if the system is invalid, `name` is not a member or lacks a peer address, or the node cannot start or fails while running.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur::{ServeOptions, System};
+    ///
+    /// let system = System::from_toml(&std::fs::read_to_string("system.toml")?)?;
+    /// let stop = async { drop(tokio::signal::ctrl_c().await) };
+    /// system.serve("n1", &ServeOptions::default(), stop, || println!("ready"))?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn serve(
         &self,
         name: &str,
@@ -141,6 +154,19 @@ impl System {
     /// # Errors
     ///
     /// Fails if the system is invalid, `name` is not a member or lacks a peer address, or the node cannot start.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let system = concur::System::from_toml(&std::fs::read_to_string("system.toml")?)?;
+    /// let member = system.node("n1").await?;
+    /// member.ready().await?;
+    /// member.store("default").ok_or("not a voter")?.put("greeting", "hello").await?;
+    /// member.stop().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn node(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
         let quota_bytes = self.limits.quota_bytes;
         let open = Arc::new(move |options, wires| Node::open_store(options, quota_bytes, wires));
@@ -170,6 +196,20 @@ impl System {
     /// # Errors
     ///
     /// The same as for [`System::node`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur::{Member, System};
+    ///
+    /// let mut system = System::from_toml(&std::fs::read_to_string("system.toml")?)?;
+    /// system.members.push(Member::new("n4", "127.0.0.1:42380", "127.0.0.1:42379"));
+    /// let member = system.join("n4").await?;
+    /// member.ready().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn join(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
         let quota_bytes = self.limits.quota_bytes;
         let open = move |options, wires| Node::open_store(as_joiner(options), quota_bytes, wires);
@@ -204,6 +244,20 @@ impl System {
     /// # Errors
     ///
     /// Fails if the system is invalid or `name` is not a member, and with [`RunError::Offline`] if a snapshot or the directory is unusable.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur::{System, offline::FileOptions};
+    ///
+    /// let system = System::from_toml(&std::fs::read_to_string("system.toml")?)?;
+    /// for restored in system.restore("n1", None, &["backup.db".into()], FileOptions::default())? {
+    ///     println!("restored {}", restored.namespace);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn restore(
         &self,
         name: &str,

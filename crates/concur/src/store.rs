@@ -13,6 +13,21 @@ use std::time::Duration;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A key-value store, accessed through one member.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(member: concur::RunningMember<concur::Kv>) -> Result<(), Box<dyn std::error::Error>> {
+/// use concur::watch::Watch;
+///
+/// let store = member.store("default").ok_or("not a voter")?;
+/// let mut changes = store.watch(Watch { key: "greeting".into(), ..Watch::default() }).await?;
+/// store.put("greeting", "hello").await?;
+/// assert_eq!(store.get("greeting").await?.as_deref(), Some(&b"hello"[..]));
+/// assert_eq!(changes.next().await?[0].value.as_deref(), Some(&b"hello"[..]));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct Store {
     handle: Handle<Kv>,

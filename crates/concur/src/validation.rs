@@ -666,6 +666,16 @@ impl System {
     /// # Errors
     ///
     /// Returns all findings, including warnings, if at least one is an error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use concur::{Network, System};
+    ///
+    /// let report = System { quorum_size: 5, network: Network::InProcess, ..System::default() }.validate()?;
+    /// assert_eq!(report.prediction.failures_survived, 2);
+    /// # Ok::<(), concur::ValidationError>(())
+    /// ```
     pub fn validate(&self) -> Result<Report, ValidationError> {
         let findings = crate::validation::check(self);
         if findings.iter().any(Finding::is_error) {
