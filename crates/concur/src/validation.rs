@@ -188,7 +188,7 @@ fn check_quorums(system: &System, out: &mut Vec<Finding>) {
     }
     if let Some((a, b)) = quorums.disjoint(Phase::Prepare, Phase::Accept) {
         let what = format!(
-            "a prepare quorum ({prepare} of {voters}) and an accept quorum ({accept} of {voters}) may not intersect: {} and {}",
+            "a prepare quorum ({prepare} of {voters}) and an accept quorum ({accept} of {voters}) might not intersect: {} and {}",
             format_members(system, a),
             format_members(system, b)
         );
@@ -197,7 +197,7 @@ fn check_quorums(system: &System, out: &mut Vec<Finding>) {
         out.push(Finding::error("C020", "quorums.prepare", what, why, fix));
     } else if let Some((a, b)) = quorums.disjoint(Phase::Prepare, Phase::Prepare).filter(|_| system.decision_making.0.prepares_meet) {
         let (a, b) = (format_members(system, a), format_members(system, b));
-        let what = format!("two prepare quorums ({prepare} of {voters}) may not intersect: {a} and {b}");
+        let what = format!("two prepare quorums ({prepare} of {voters}) might not intersect: {a} and {b}");
         let why = format!("{} could elect two leaders in the same term", traits.title);
         out.push(Finding::error("C020", "quorums.prepare", what, why, format!("make `prepare` at least {}", voters / 2 + 1)));
     } else {
