@@ -1,5 +1,5 @@
-# Prometheus alert rules for a Concur cluster; docs/monitoring.md says what to do about each.
-# The scrape job is called `concur`. Check a change with: promtool check rules alerts.yml
+# Prometheus alerting rules for a Concur cluster. docs/monitoring.md lists the action for each alert.
+# The scrape job must be named `concur`. Validate changes with: promtool check rules alerts.yml
 groups:
   - name: concur
     rules:
@@ -9,8 +9,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Half of the members or more do not answer
-          description: Only {{ $value }} members answer. The cluster takes no writes and no strong reads without a quorum.
+          summary: At least half of the members are down
+          description: Only {{ $value }} members are up. Without a quorum, the cluster rejects writes and strong reads.
 
       - alert: ConcurNoLeader
         expr: etcd_server_has_leader{job="concur"} == 0
@@ -18,8 +18,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} knows no leader and no quorum"
-          description: The member refuses writes and strong reads.
+          summary: "{{ $labels.instance }} has no leader"
+          description: The member cannot reach a quorum, and rejects writes and strong reads.
 
       - alert: ConcurMemberDown
         expr: up{job="concur"} == 0
@@ -27,8 +27,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: The cluster survives one failure fewer until the member is back.
+          summary: "{{ $labels.instance }} is down"
+          description: The cluster tolerates one failure fewer until the member returns.
 
       - alert: ConcurMemberLags
         expr: max by (job, namespace) (concur_revision{job="concur"}) - on (job, namespace) group_right concur_revision{job="concur"} > 10000
@@ -36,16 +36,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} lags {{ $value }} revisions behind"
-          description: The member has not applied what the others have. It does not help if another member fails.
+          summary: "{{ $labels.instance }} is {{ $value }} revisions behind in namespace {{ $labels.namespace }}"
+          description: The member must catch up before it can compensate for another member's failure.
 
       - alert: ConcurLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job="concur"}[15m]) >= 4
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} saw {{ $value }} changes of the leader in 15 minutes"
-          description: Writes pause at each change. The usual causes are a slow disk, a busy machine and an election timeout that is too short for the network.
+          summary: "{{ $labels.instance }} saw {{ $value }} leader changes in 15 minutes"
+          description: Writes pause at each change. Common causes are a slow disk, an overloaded machine, or an election timeout that is too short for the network.
 
       - alert: ConcurDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="concur"}[5m])) > 0.1
@@ -53,8 +53,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "1 in 100 log syncs of {{ $labels.instance }} takes longer than {{ $value }} s"
-          description: Each write waits for the log syncs of a quorum.
+          summary: "The p99 log sync latency of {{ $labels.instance }} is {{ $value }} s"
+          description: Every write waits for a quorum to sync its log.
 
       - alert: ConcurQuotaLow
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="concur"} / etcd_server_quota_backend_bytes{job="concur"} > 0.8
@@ -63,7 +63,7 @@ groups:
           severity: warning
         annotations:
           summary: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
-          description: At 100 % the cluster refuses what takes space. Compact, delete keys or raise the quota.
+          description: At 100%, the cluster rejects requests that add data. Compact, delete keys or raise the quota.
 
       - alert: ConcurRequestsFail
         expr: |
@@ -73,8 +73,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanizePercentage }} of its requests"
-          description: The panel “Refused requests” of the dashboard shows the codes.
+          summary: "{{ $value | humanizePercentage }} of requests fail on {{ $labels.instance }}"
+          description: The dashboard's “Failed requests” panel shows the status codes.
 
       - alert: ConcurWatchersBehind
         expr: etcd_debugging_mvcc_slow_watcher_total{job="concur"} > 0
@@ -82,8 +82,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} watchers of {{ $labels.instance }} do not keep up"
-          description: Their clients read events more slowly than they come.
+          summary: "{{ $value }} watchers on {{ $labels.instance }} are lagging"
+          description: Their clients read events more slowly than the events occur.
 
       - alert: ConcurFilesLow
         expr: process_open_fds{job="concur"} / process_max_fds{job="concur"} > 0.8
@@ -91,13 +91,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors"
-          description: Each connection takes one. Without a free one the member accepts no more clients.
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
+          description: Each connection uses a file descriptor. When none is left, the member cannot accept connections.
 
       - alert: ConcurRestarts
         expr: resets(process_cpu_seconds_total{job="concur"}[1h]) >= 3
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} was restarted {{ $value }} times within an hour"
-          description: Its log says why it ended.
+          summary: "{{ $labels.instance }} restarted {{ $value }} times in the last hour"
+          description: Check the member's log for the reason that it exited.
