@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
-"""Opens a report in Chromium as a telephone, a tablet and a desk see it, by day and by night, and fails on what no reader should meet.
+"""Checks a report's layout in Chromium at phone, tablet and desktop widths, in light and dark mode.
 
     check_page.py PAGE.html [--shots DIRECTORY] [--long-names]
 
-That is: an error on the console, a request for anything else, a page that scrolls sideways, text outside of the window, text on text, text that is
-cut off, and text below 10 pixels; and on a file of a megabyte. Needs Chromium. --shots keeps a picture of each page seen.
-With --long-names, text may be cut off.
+Fails on a console error, a request for anything but the page, horizontal scrolling, text that is outside the viewport, overlapping, truncated or
+smaller than 10 px, and a file of 1 MB or more. --shots saves a screenshot of each layout. --long-names allows truncated text. Needs Chromium.
 """
 
 import argparse
@@ -22,26 +21,26 @@ import tempfile
 WIDTHS = [400, 800, 1200]
 SCHEMES = ["light", "dark"]
 
-# What is on the page: texts with their places, as they are after every ancestor that hides what is outside of it.
-LOOK = r"""
+# Measures the bounding box of every text node, clipped by its ancestors, and returns the layout problems.
+LAYOUT_SCRIPT = r"""
 (() => {
   const texts = [];
   const walker = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
   for (let node; (node = walker.nextNode());) {
     const parent = node.parentElement;
     if (!node.data.trim() || !parent.checkVisibility() || parent.closest('title, desc, style')) continue;
-    const drawn = parent.closest('text');
-    const size = parseFloat(getComputedStyle(parent).fontSize) * (drawn ? drawn.getScreenCTM().a : 1);
+    const svgText = parent.closest('text');
+    const size = parseFloat(getComputedStyle(parent).fontSize) * (svgText ? svgText.getScreenCTM().a : 1);
     const range = document.createRange();
     range.selectNodeContents(node);
-    for (const box of drawn ? [range.getBoundingClientRect()] : range.getClientRects()) {
+    for (const box of svgText ? [range.getBoundingClientRect()] : range.getClientRects()) {
       let [left, top, right, bottom] = [box.left, box.top + scrollY, box.right, box.bottom + scrollY];
-      // The letters fill less than their line.
-      const spare = (bottom - top - size * 0.8) / 2;
-      if (spare > 0) [top, bottom] = [top + spare, bottom - spare];
-      for (let up = parent; up; up = up.parentElement) {
-        if (up === document.body || getComputedStyle(up).overflowY === 'visible' || up.closest('svg')) continue;
-        const clip = up.getBoundingClientRect();
+      // Glyphs are shorter than their line box.
+      const leading = (bottom - top - size * 0.8) / 2;
+      if (leading > 0) [top, bottom] = [top + leading, bottom - leading];
+      for (let ancestor = parent; ancestor; ancestor = ancestor.parentElement) {
+        if (ancestor === document.body || getComputedStyle(ancestor).overflowY === 'visible' || ancestor.closest('svg')) continue;
+        const clip = ancestor.getBoundingClientRect();
         [top, bottom] = [Math.max(top, clip.top + scrollY), Math.min(bottom, clip.bottom + scrollY)];
       }
       if (bottom > top && right > left) texts.push({ node, text: node.data.trim(), left, top, right, bottom, size });
@@ -53,74 +52,74 @@ LOOK = r"""
     if (getComputedStyle(box).overflowY !== 'visible' && box.scrollHeight > box.clientHeight + 2) cut.push(box.textContent.trim());
   }
   const small = texts.filter(t => t.size < 10).map(t => t.text);
-  const on = [];
+  const overlapping = [];
   texts.sort((a, b) => a.top - b.top);
   texts.forEach((a, i) => {
     for (let j = i + 1; j < texts.length && texts[j].top < a.bottom - 1; j++) {
       const b = texts[j];
-      // Of a text that is cut, the rest lies over its end.
-      if (a.node !== b.node && a.left < b.right - 1 && b.left < a.right - 1) on.push(`${a.text} / ${b.text}`);
+      // The boxes of one truncated node overlap each other, so compare only different nodes.
+      if (a.node !== b.node && a.left < b.right - 1 && b.left < a.right - 1) overlapping.push(`${a.text} / ${b.text}`);
     }
   });
   const root = document.documentElement;
   const wide = root.scrollWidth > WIDTH ? [`${root.scrollWidth} px`] : [];
-  const found = { 'scrolls sideways': wide, 'text outside': outside, 'text on text': on, 'text cut off': cut, 'small text': small };
-  return { texts: texts.length, height: root.scrollHeight, found };
+  const problems = { 'horizontal scrolling': wide, 'off-screen text': outside, 'overlapping text': overlapping, 'truncated text': cut, 'small text': small };
+  return { texts: texts.length, height: root.scrollHeight, problems };
 })()
 """
 
 
-def chromium():
-    """The browser's program."""
-    found = filter(None, map(shutil.which, ["chromium", "chromium-browser", "google-chrome"]))
-    return next(found, None) or sys.exit("Chromium is not on the path")
+def find_chromium():
+    """Returns the path of the Chromium binary."""
+    paths = filter(None, map(shutil.which, ["chromium", "chromium-browser", "google-chrome"]))
+    return next(paths, None) or sys.exit("Chromium is not on the PATH")
 
 
 class Browser:
-    """Chromium, spoken to through a pipe, so that no port is open."""
+    """Chromium, controlled through the DevTools protocol over a pipe, so that no port is open."""
 
     def __init__(self, profile):
-        program = chromium()
+        program = find_chromium()
         flags = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update"]
         flags += ["--disable-sync", "--hide-scrollbars", f"--user-data-dir={profile}", "--remote-debugging-pipe"]
         if os.geteuid() == 0:
             flags.append("--no-sandbox")
 
-        def high(fd):
+        def dup_above_reserved(fd):
             return fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 10)
 
-        (theirs_in, ours_out), (ours_in, theirs_out) = [tuple(map(high, os.pipe())) for _ in range(2)]
+        (child_in, parent_out), (parent_in, child_out) = [tuple(map(dup_above_reserved, os.pipe())) for _ in range(2)]
 
-        def hand_over():
-            os.dup2(theirs_in, 3)
-            os.dup2(theirs_out, 4)
+        def attach_pipes():
+            os.dup2(child_in, 3)
+            os.dup2(child_out, 4)
 
-        quiet = subprocess.DEVNULL
-        self.process = subprocess.Popen([program, *flags], preexec_fn=hand_over, close_fds=False, stdout=quiet, stderr=quiet)
-        os.close(theirs_in)
-        os.close(theirs_out)
-        self.to, self.of = os.fdopen(ours_out, "wb"), os.fdopen(ours_in, "rb")
-        self.rest, self.last, self.session, self.events = b"", 0, None, []
+        devnull = subprocess.DEVNULL
+        self.process = subprocess.Popen([program, *flags], preexec_fn=attach_pipes, close_fds=False, stdout=devnull, stderr=devnull)
+        os.close(child_in)
+        os.close(child_out)
+        self.writer, self.reader = os.fdopen(parent_out, "wb"), os.fdopen(parent_in, "rb")
+        self.buffer, self.last_id, self.session, self.events = b"", 0, None, []
 
     def read(self):
-        while b"\0" not in self.rest:
-            more = self.of.read1(1 << 20)
-            if not more:
-                sys.exit("Chromium ended")
-            self.rest += more
-        message, self.rest = self.rest.split(b"\0", 1)
+        while b"\0" not in self.buffer:
+            chunk = self.reader.read1(1 << 20)
+            if not chunk:
+                sys.exit("Chromium exited")
+            self.buffer += chunk
+        message, self.buffer = self.buffer.split(b"\0", 1)
         return json.loads(message)
 
     def call(self, method, **params):
-        self.last += 1
-        call = {"id": self.last, "method": method, "params": params}
+        self.last_id += 1
+        call = {"id": self.last_id, "method": method, "params": params}
         if self.session:
             call["sessionId"] = self.session
-        self.to.write(json.dumps(call).encode() + b"\0")
-        self.to.flush()
+        self.writer.write(json.dumps(call).encode() + b"\0")
+        self.writer.flush()
         while True:
             message = self.read()
-            if message.get("id") != self.last:
+            if message.get("id") != self.last_id:
                 self.events.append(message)
             elif "error" in message:
                 sys.exit(f"{method}: {message['error']['message']}")
@@ -132,8 +131,8 @@ class Browser:
             self.events.append(self.read())
 
 
-def complaints(events, page):
-    """What the browser itself reported: errors, and requests for anything but the page."""
+def browser_problems(events, page):
+    """Returns the errors that the browser reported, and its requests for anything but the page."""
     errors, requests = [], []
     for event in events:
         params = event.get("params", {})
@@ -178,16 +177,16 @@ def main():
                     browser.events = []
                     browser.call("Page.navigate", url=page)
                     browser.wait("Page.loadEventFired")
-                    seen = browser.call("Runtime.evaluate", expression=LOOK.replace("WIDTH", str(width)), returnByValue=True)["result"]["value"]
-                    found = complaints(browser.events, page) | seen["found"]
-                    counts = ", ".join(f"{len(cases)} {what}" for what, cases in found.items())
-                    print(f"{width} px {scheme}: {seen['texts']} texts; {counts}")
-                    for what, cases in found.items():
-                        failed = failed or (bool(cases) and not (args.long_names and what == "text cut off"))
+                    layout = browser.call("Runtime.evaluate", expression=LAYOUT_SCRIPT.replace("WIDTH", str(width)), returnByValue=True)["result"]["value"]
+                    problems = browser_problems(browser.events, page) | layout["problems"]
+                    counts = ", ".join(f"{len(cases)} {kind}" for kind, cases in problems.items())
+                    print(f"{width} px {scheme}: {layout['texts']} texts; {counts}")
+                    for kind, cases in problems.items():
+                        failed = failed or (bool(cases) and not (args.long_names and kind == "truncated text"))
                         for case in cases[:5]:
-                            print(f"  {what}: {case}")
+                            print(f"  {kind}: {case}")
                     if args.shots:
-                        clip = {"x": 0, "y": 0, "width": width, "height": seen["height"], "scale": 1}
+                        clip = {"x": 0, "y": 0, "width": width, "height": layout["height"], "scale": 1}
                         shot = browser.call("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)["data"]
                         (args.shots / f"{args.page.stem}-{width}-{scheme}.png").write_bytes(base64.b64decode(shot))
             browser.session = None

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Opens replays and lessons in Chromium, works the player's controls, and checks the layout at several moments.
+"""Opens replays and lessons in Chromium, operates the player's controls, and checks the layout at several moments.
 
     check_replay.py PAGE.html... [--shots DIRECTORY]
 
-Fails on a console error, a request for anything but the page, text that overlaps, is cut off or leaves the window (at 400 and 1,200 px, light and
-dark), a control that does not work, markup in a name that becomes an element, and a file of 10 MB. --shots keeps a screenshot of each layout.
+Fails on a console error, a request for anything but the page, text that overlaps, is truncated or leaves the viewport (at 400 and 1,200 px, light and
+dark), a control that does not work, markup in a name that becomes an element, and a file of 10 MB. --shots saves a screenshot of each layout.
 """
 
 import argparse
@@ -17,7 +17,7 @@ import tempfile
 import time
 from typing import Any
 
-from check_page import LOOK, Browser, complaints
+from check_page import LAYOUT_SCRIPT, Browser, browser_problems
 
 WIDTHS = [400, 1200]
 SCHEMES = ["light", "dark"]
@@ -39,20 +39,20 @@ class Tab:
         for domain in ["Page", "Runtime", "Log", "Network"]:
             browser.call(f"{domain}.enable")
 
-    def expect(self, claim: str, actual: object, expected: object = True) -> None:
+    def expect(self, description: str, actual: object, expected: object = True) -> None:
         if actual != expected:
-            self.failures.append(f"{claim}: got {str(actual)[:300]}, expected {str(expected)[:300]}")
+            self.failures.append(f"{description}: got {str(actual)[:300]}, expected {str(expected)[:300]}")
 
     def open(self, page: pathlib.Path, fragment: str = "") -> None:
         # A change of the fragment alone would not load the page again.
         for url in ["about:blank", page.resolve().as_uri() + fragment]:
-            self.expect_quiet()
+            self.expect_no_browser_problems()
             self.url = url.partition("#")[0]
             self.browser.call("Page.navigate", url=url)
             self.browser.wait("Page.loadEventFired")
 
-    def expect_quiet(self) -> None:
-        for kind, cases in complaints(self.browser.events, self.url).items():
+    def expect_no_browser_problems(self) -> None:
+        for kind, cases in browser_problems(self.browser.events, self.url).items():
             self.expect(f"no {kind}", cases, [])
         self.browser.events = []
 
@@ -61,16 +61,16 @@ class Tab:
         self.browser.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
 
     def evaluate(self, expression: str) -> Any:
-        answer = self.browser.call("Runtime.evaluate", expression=expression, returnByValue=True)
-        if "exceptionDetails" in answer:
-            sys.exit(f"{self.url}: {answer['result'].get('description')}")
-        return answer["result"].get("value")
+        response = self.browser.call("Runtime.evaluate", expression=expression, returnByValue=True)
+        if "exceptionDetails" in response:
+            sys.exit(f"{self.url}: {response['result'].get('description')}")
+        return response["result"].get("value")
 
-    def wait_until(self, claim: str, expression: str) -> None:
+    def wait_until(self, description: str, expression: str) -> None:
         deadline = time.monotonic() + 30
         while not self.evaluate(expression) and time.monotonic() < deadline:
             time.sleep(0.05)
-        self.expect(claim, self.evaluate(expression))
+        self.expect(description, self.evaluate(expression))
 
     def press(self, key: str) -> None:
         for kind in ["keyDown", "keyUp"]:
@@ -86,8 +86,8 @@ class Tab:
     def slider(self, attribute: str = "value") -> int:
         return int(self.evaluate(f"document.getElementById('slider').{attribute}"))
 
-    def expect_step(self, claim: str, step: int) -> None:
-        self.expect(claim, (self.slider(), self.evaluate("location.hash")), (step, f"#step={step}"))
+    def expect_step(self, description: str, step: int) -> None:
+        self.expect(description, (self.slider(), self.evaluate("location.hash")), (step, f"#step={step}"))
 
     def go_to(self, step: int) -> None:
         self.evaluate(f"location.hash = '#step={step}'")
@@ -107,7 +107,7 @@ def check_controls(tab: Tab, page: pathlib.Path, settings: dict[str, Any]) -> No
         tab.expect_step(f"key {key}", step)
     tab.press("n")
     highlight = tab.slider()
-    tab.expect("key N moves on", highlight > first + 1)
+    tab.expect("key N moves forward", highlight > first + 1)
     tab.press("p")
     tab.expect("key P moves back", tab.slider() < highlight)
 
@@ -132,7 +132,7 @@ def check_controls(tab: Tab, page: pathlib.Path, settings: dict[str, Any]) -> No
     tab.expect("Back restores the picture", tab.panels() == shown)
     tab.click("next")
     highlight = tab.slider()
-    tab.expect("Next highlight moves on", highlight > middle)
+    tab.expect("Next highlight moves forward", highlight > middle)
     tab.click("previous")
     tab.expect("Previous highlight moves back", tab.slider() < highlight)
     if settings["violated"]:
@@ -162,16 +162,16 @@ def check_layout(tab: Tab, page: pathlib.Path, has_player: bool, shots: pathlib.
             for step in steps:
                 if step is not None:
                     tab.go_to(step)
-                seen = tab.evaluate(LOOK.replace("WIDTH", str(width)))
-                for kind, cases in seen["found"].items():
+                layout = tab.evaluate(LAYOUT_SCRIPT.replace("WIDTH", str(width)))
+                for kind, cases in layout["problems"].items():
                     tab.expect(f"{width} px, {scheme}, step {step}: no {kind}", cases, [])
             if shots:
-                clip = {"x": 0, "y": 0, "width": width, "height": seen["height"], "scale": 1}
+                clip = {"x": 0, "y": 0, "width": width, "height": layout["height"], "scale": 1}
                 shot = tab.browser.call("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)["data"]
                 (shots / f"{page.stem}-{width}-{scheme}.png").write_bytes(base64.b64decode(shot))
 
 
-def check_names_stay_text(tab: Tab, html: str, data: dict[str, Any], copy: pathlib.Path) -> None:
+def check_markup_is_escaped(tab: Tab, html: str, data: dict[str, Any], copy: pathlib.Path) -> None:
     """Puts markup into every string of the run. The Rust tests check the escaping on the way into the page."""
     data["strings"] = [text if text in ["up", "down", "paused", "unused"] else text + MARKUP for text in data["strings"]]
     for panel in data["settings"]["panels"]:
@@ -194,8 +194,8 @@ def check(tab: Tab, page: pathlib.Path, scratch: pathlib.Path, shots: pathlib.Pa
     if embedded:
         data = json.loads(embedded.group())
         check_controls(tab, page, data["settings"])
-        check_names_stay_text(tab, html, data, scratch / "markup.html")
-    tab.expect_quiet()
+        check_markup_is_escaped(tab, html, data, scratch / "markup.html")
+    tab.expect_no_browser_problems()
 
 
 def main() -> None:

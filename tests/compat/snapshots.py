@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Snapshots between the real etcd and Concur, both ways, and data directories of etcd: every key at every kept revision, leases, users and
-compaction are compared.
+"""Migrates snapshots between etcd and Concur in both directions, and imports etcd data directories. Compares every key at every retained
+revision, and leases, users and the compacted revision.
 
-usage: snapshots.py CONCUR DIRECTORY OLD_ETCD     (the directory of etcd/build.sh, and an etcd 3.4)
+usage: snapshots.py CONCUR DIRECTORY OLD_ETCD     (DIRECTORY is the output of etcd/build.sh; OLD_ETCD is an etcd 3.4 binary)
 """
 import json
 import os
@@ -22,34 +22,34 @@ concur, tools, old_etcd = map(os.path.realpath, sys.argv[1:])
 etcd, etcdutl = os.path.join(tools, "etcd"), os.path.join(tools, "etcdutl")
 scratch = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
 checks = testkit.Checks()
-same, has = checks.same, checks.has
+expect_eq, expect_contains = checks.expect_eq, checks.expect_contains
 os.environ["ETCDCTL_API"] = "3"
 
 
 def run(*command, fails=False):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=300)
-    if (done.returncode != 0) != fails:
-        print(f"{'came through' if fails else 'failed'}: {' '.join(command)}\n{done.stdout}{done.stderr}")
+    result = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    if (result.returncode != 0) != fails:
+        print(f"{'unexpectedly succeeded' if fails else 'failed'}: {' '.join(command)}\n{result.stdout}{result.stderr}")
         raise SystemExit(1)
-    return done.stderr if fails else done.stdout
+    return result.stderr if fails else result.stdout
 
 
 class Server(testkit.Member):
-    """A running single member of either kind, queried with etcdctl."""
+    """A running single-member etcd or Concur, queried with etcdctl."""
 
     def __init__(self, directory, *command):
         super().__init__("default", directory)
         self.start(command)
         self.wait_until_serving()
 
-    def ctl(self, *words, fails=False):
-        return run("etcdctl", "--endpoints", self.client, *words, fails=fails)
+    def ctl(self, *args, fails=False):
+        return run("etcdctl", "--endpoints", self.client, *args, fails=fails)
 
-    def json(self, *words):
-        return json.loads(self.ctl(*words, "-w", "json"))
+    def json(self, *args):
+        return json.loads(self.ctl(*args, "-w", "json"))
 
-    def put(self, key, value, *words):
-        return self.ctl("put", key, value, *words)
+    def put(self, key, value, *args):
+        return self.ctl("put", key, value, *args)
 
     def txn(self, *lines):
         command = ["etcdctl", "--endpoints", self.client, "txn"]
@@ -61,46 +61,46 @@ class Server(testkit.Member):
     def compacted(self):
         return self.json("endpoint", "hashkv")[0]["HashKV"].get("compact_revision", 0)
 
-    def at(self, revision):
+    def keys_at(self, revision):
         kvs = self.json("get", "", "--from-key", "--rev", str(revision)).get("kvs", [])
         return sorted(json.dumps(kv, sort_keys=True) for kv in kvs)
 
     def leases(self):
         ids = [format(lease["id"], "x") for lease in self.json("lease", "list").get("leases", [])]
-        terms = {}
+        leases = {}
         for lease in ids:
-            told = self.json("lease", "timetolive", lease, "--keys")
-            terms[lease] = (told["granted-ttl"], sorted(told.get("keys") or []), told["ttl"] > 0)
-        return terms
+            info = self.json("lease", "timetolive", lease, "--keys")
+            leases[lease] = (info["granted-ttl"], sorted(info.get("keys") or []), info["ttl"] > 0)
+        return leases
 
     def events(self, start):
-        """What a watch from a revision on is told: deletions are part of the history."""
+        """Returns the watch events from revision `start` on, which include deletions."""
         command = ["etcdctl", "--endpoints", self.client, "watch", "", "--from-key", "--rev", str(start), "-w", "json"]
         watch = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        told, last = [], self.revision()
+        events, last = [], self.revision()
         for line in watch.stdout:
             if not line.startswith("{"):
                 continue
             for event in json.loads(line).get("Events") or []:
-                told.append(json.dumps(event, sort_keys=True))
+                events.append(json.dumps(event, sort_keys=True))
                 if event["kv"]["mod_revision"] == last:
-                    # The rest of the revision comes in the same answer.
+                    # The rest of the revision arrives in the same response.
                     watch.kill()
         watch.wait()
-        return told
+        return events
 
     def state(self):
         revision, compacted = self.revision(), max(self.compacted(), 1)
         return {
             "revision": revision,
             "compacted": compacted,
-            "keys": {at: self.at(at) for at in range(compacted, revision + 1)},
+            "keys": {rev: self.keys_at(rev) for rev in range(compacted, revision + 1)},
             "events": self.events(compacted + 1),
             "leases": self.leases(),
         }
 
     def users(self):
-        """All users and roles, and what they may do."""
+        """Returns all users with their roles, and all roles with their permissions."""
         users = self.json("user", "list").get("users") or []
         roles = self.json("role", "list").get("roles") or []
         return [(user, self.json("user", "get", user).get("roles")) for user in users], [
@@ -119,120 +119,120 @@ def path(name):
     return os.path.join(scratch.name, name)
 
 
-def write(server, round):
-    """Everything that a history can hold."""
+def write_history(server, prefix):
+    """Writes every type of history entry."""
     for i in range(12):
-        server.put(f"{round}/key{i:02}", f"value {i}")
-    server.put(f"{round}/large", "x" * 100_000)
+        server.put(f"{prefix}/key{i:02}", f"value {i}")
+    server.put(f"{prefix}/large", "x" * 100_000)
     for i in range(0, 12, 3):
-        server.put(f"{round}/key{i:02}", "again")
-    server.ctl("del", f"{round}/key01")
-    server.put(f"{round}/key01", "created again")
-    server.txn(f"put {round}/a 1", f"put {round}/b 2", f"del {round}/key02", f"put {round}/c 3")
+        server.put(f"{prefix}/key{i:02}", "again")
+    server.ctl("del", f"{prefix}/key01")
+    server.put(f"{prefix}/key01", "created again")
+    server.txn(f"put {prefix}/a 1", f"put {prefix}/b 2", f"del {prefix}/key02", f"put {prefix}/c 3")
     for ttl, keys in (("1000", ["p", "q"]), ("5000", []), ("300", ["r"])):
         lease = server.ctl("lease", "grant", ttl).split()[1]
         for key in keys:
-            server.put(f"{round}/leased-{key}", "v", "--lease", lease)
-    server.ctl("del", f"{round}/key03")
+            server.put(f"{prefix}/leased-{key}", "v", "--lease", lease)
+    server.ctl("del", f"{prefix}/key03")
 
 
 def compare(name, expected, server):
     actual = server.state()
     for part in ("revision", "compacted", "leases", "events"):
-        same(f"{name}: {part}", expected[part], actual[part])
+        expect_eq(f"{name}: {part}", expected[part], actual[part])
     for revision in expected["keys"]:
-        same(f"{name}: keys at revision {revision}", expected["keys"][revision], actual["keys"].get(revision))
+        expect_eq(f"{name}: keys at revision {revision}", expected["keys"][revision], actual["keys"].get(revision))
     if expected["compacted"] > 1:
         below = str(expected["compacted"] - 1)
-        has(f"{name}: compacted", "required revision has been compacted", server.ctl("get", "x", "--rev", below, fails=True))
+        expect_contains(f"{name}: compacted", "required revision has been compacted", server.ctl("get", "x", "--rev", below, fails=True))
 
 
-def goes_on(name, expected, server):
+def check_next_revision(name, expected, server):
     server.put("next", "1")
-    same(f"{name}: the next revision", expected["revision"] + 1, server.revision())
+    expect_eq(f"{name}: the next revision", expected["revision"] + 1, server.revision())
 
 
-def etcd_restored(file, directory, *words):
-    run(etcdutl, "snapshot", "restore", file, "--data-dir", directory, *words)
+def restore_etcd(file, directory, *args):
+    run(etcdutl, "snapshot", "restore", file, "--data-dir", directory, *args)
     return start_etcd(directory)
 
 
-def concur_restored(file, directory, *words):
-    run(concur, "snapshot", "restore", file, "--data-dir", directory, *words)
+def restore_concur(file, directory, *args):
+    run(concur, "snapshot", "restore", file, "--data-dir", directory, *args)
     return start_concur(directory)
 
 
-def moving_in():
-    """From etcd into Concur."""
+def check_etcd_to_concur():
+    """Migrates from etcd to Concur, and returns the running Concur."""
     source = start_etcd(path("etcd-1"))
-    write(source, "one")
-    # The compacted revision is that of a deletion, which is kept.
+    write_history(source, "one")
+    # Compact at a deletion, whose tombstone must be retained.
     source.ctl("compaction", str(source.revision()))
-    write(source, "two")
+    write_history(source, "two")
     source.ctl("alarm", "list")
     file = path("from-etcd")
     source.ctl("snapshot", "save", file)
     state = source.state()
-    told = json.loads(run(concur, "snapshot", "status", file, "-o", "json"))
-    theirs = json.loads(run(etcdutl, "snapshot", "status", file, "-w", "json"))
-    same("status: revision", theirs["revision"], told["revision"])
-    same("status: keys", theirs["totalKey"], told["keys"])
-    same("status: bytes", os.path.getsize(file), told["bytes"])
-    restored = concur_restored(file, path("concur-1"))
+    concur_status = json.loads(run(concur, "snapshot", "status", file, "-o", "json"))
+    etcd_status = json.loads(run(etcdutl, "snapshot", "status", file, "-w", "json"))
+    expect_eq("status: revision", etcd_status["revision"], concur_status["revision"])
+    expect_eq("status: keys", etcd_status["totalKey"], concur_status["keys"])
+    expect_eq("status: bytes", os.path.getsize(file), concur_status["bytes"])
+    restored = restore_concur(file, path("concur-1"))
     compare("etcd to concur", state, restored)
-    goes_on("etcd to concur", state, restored)
+    check_next_revision("etcd to concur", state, restored)
     restored.stop()
     restored = start_concur(path("concur-1"))
-    same("etcd to concur: after a restart", state["revision"] + 1, restored.revision())
+    expect_eq("etcd to concur: after a restart", state["revision"] + 1, restored.revision())
     source.stop()
     copied = path("copied")
     shutil.copy(path("etcd-1/member/snap/db"), copied)
-    refused = run(concur, "snapshot", "restore", copied, "--data-dir", path("concur-2"), fails=True)
-    has("a copied file is refused", "--skip-hash-check", refused)
-    bare = concur_restored(copied, path("concur-2"), "--skip-hash-check")
-    compare("a copied file", state, bare)
-    bare.stop()
+    error = run(concur, "snapshot", "restore", copied, "--data-dir", path("concur-2"), fails=True)
+    expect_contains("a copied file is rejected", "--skip-hash-check", error)
+    from_copy = restore_concur(copied, path("concur-2"), "--skip-hash-check")
+    compare("a copied file", state, from_copy)
+    from_copy.stop()
     with open(file, "r+b") as damaged:
         damaged.seek(20000)
         damaged.write(b"damage")
-    has("a damaged file is refused", "SHA-256", run(concur, "snapshot", "restore", file, "--data-dir", path("concur-3"), fails=True))
+    expect_contains("a damaged file is rejected", "SHA-256", run(concur, "snapshot", "restore", file, "--data-dir", path("concur-3"), fails=True))
     return restored
 
 
-def taking_over(name, program=None):
-    """The data directory of an etcd: refused after SIGKILL, and taken over once it was started again and stopped."""
+def check_import(name, program=None):
+    """An etcd data directory is rejected after SIGKILL, and imported after a restart and a clean stop."""
     directory, new = path(f"{name}.etcd"), path(f"{name}.concur")
     source = start_etcd(directory, program=program)
-    write(source, "one")
+    write_history(source, "one")
     source.ctl("compaction", str(source.revision() - 3))
-    write(source, "two")
-    for words in (("role", "add", "reader"), ("role", "grant-permission", "reader", "read", "one/", "one0"),
+    write_history(source, "two")
+    for args in (("role", "add", "reader"), ("role", "grant-permission", "reader", "read", "one/", "one0"),
                   ("user", "add", "anna:secret"), ("user", "grant-role", "anna", "reader")):
-        source.ctl(*words)
-    has(f"{name}: running", "etcd is still running on", run(concur, "import", "etcd", directory, "--data-dir", new, fails=True))
-    # What changes no key is not what etcd 3.4 notes down.
+        source.ctl(*args)
+    expect_contains(f"{name}: running", "etcd is still running on", run(concur, "import", "etcd", directory, "--data-dir", new, fails=True))
+    # End with puts: etcd 3.4 does not record its applied index for entries that change no key.
     for i in range(5):
         source.put(f"last{i}", "acknowledged")
     source.stop(signal.SIGKILL)
-    has(f"{name}: killed", "goes further than the database", run(concur, "import", "etcd", directory, "--data-dir", new, fails=True))
-    for place in (directory, os.path.join(directory, "member")):
-        command = [concur, "serve", "--data-dir", place]
-        has(f"{name}: served", "concur import etcd", run(*command, fails=True))
-        has(f"{name}: restored into", "concur import etcd", run(concur, "snapshot", "restore", "x", "--data-dir", place, fails=True))
+    expect_contains(f"{name}: killed", "goes further than the database", run(concur, "import", "etcd", directory, "--data-dir", new, fails=True))
+    for data_dir in (directory, os.path.join(directory, "member")):
+        command = [concur, "serve", "--data-dir", data_dir]
+        expect_contains(f"{name}: served", "concur import etcd", run(*command, fails=True))
+        expect_contains(f"{name}: restored into", "concur import etcd", run(concur, "snapshot", "restore", "x", "--data-dir", data_dir, fails=True))
     source = start_etcd(directory, program=program)
     source.ctl("lease", "grant", "700")
     state, users = source.state(), source.users()
     source.stop()
     run(concur, "import", "etcd", directory, "--data-dir", new)
     restored = start_concur(new)
-    compare(f"{name}: taken over", state, restored)
-    same(f"{name}: users and roles", users, restored.users())
-    goes_on(f"{name}: taken over", state, restored)
+    compare(f"{name}: imported", state, restored)
+    expect_eq(f"{name}: users and roles", users, restored.users())
+    check_next_revision(f"{name}: imported", state, restored)
     restored.stop()
 
 
-def taking_over_three():
-    """Three members that stopped one after the other while clients wrote: everything acknowledged is there."""
+def check_import_of_three_members():
+    """Imports three members that were stopped one by one between writes. Every acknowledged write must survive."""
     members = [testkit.Member(name, path(name)) for name in ("e1", "e2", "e3")]
     for member in members:
         member.start([etcd], members)
@@ -242,80 +242,80 @@ def taking_over_three():
             testkit.wait_for("a write to etcd", lambda key=f"k{written}": testkit.etcdctl(last.client, "put", key, "v"))
             written += 1
         stopping.stop()
-    # Alone it may write this down and can acknowledge nothing.
+    # Without a quorum, the last member may log this write but cannot acknowledge it.
     testkit.etcdctl(last.client, "put", "unacknowledged", "v", timeout=1)
     last.stop()
-    has("one of three", "--accept-loss", run(concur, "import", "etcd", path("e1"), "--data-dir", path("new"), fails=True))
+    expect_contains("one of three", "--accept-loss", run(concur, "import", "etcd", path("e1"), "--data-dir", path("new"), fails=True))
     run(concur, "import", "etcd", *(member.data_dir for member in members), "--data-dir", path("new"))
     restored = start_concur(path("new"))
     found = {line for line in restored.ctl("get", "", "--from-key", "--keys-only").split() if line}
-    same("three members: everything acknowledged", set(), {f"k{i}" for i in range(written)} - found)
+    expect_eq("three members: all acknowledged writes survive", set(), {f"k{i}" for i in range(written)} - found)
     restored.stop()
 
 
-def moving_out(source):
-    """From Concur into etcd, and back into a cluster of three."""
-    write(source, "three")
+def check_concur_to_etcd(source):
+    """Migrates from Concur to etcd, and returns the snapshot file."""
+    write_history(source, "three")
     source.ctl("compaction", str(source.revision() - 10))
-    write(source, "four")
-    for saved in ("etcdctl", "concur"):
-        file = path(f"from-concur-by-{saved}")
-        if saved == "etcdctl":
+    write_history(source, "four")
+    for tool in ("etcdctl", "concur"):
+        file = path(f"from-concur-by-{tool}")
+        if tool == "etcdctl":
             source.ctl("snapshot", "save", file)
         else:
             run(concur, "snapshot", "save", "--format", "etcd", file, "--endpoints", source.client)
         state = source.state()
-        # It looks at every page, and fails if one is lost or used twice.
-        theirs = json.loads(run(etcdutl, "snapshot", "status", file, "-w", "json"))
-        same(f"{saved}: etcdutl status: revision", state["revision"], theirs["revision"])
-        same(f"{saved}: etcdutl status: keys", len(state["keys"][state["revision"]]), theirs["totalKey"])
-        restored = etcd_restored(file, path(f"etcd-by-{saved}"))
-        compare(f"concur to etcd by {saved}", state, restored)
-        goes_on(f"concur to etcd by {saved}", state, restored)
+        # etcdutl checks every page, and fails if one is leaked or referenced twice.
+        etcd_status = json.loads(run(etcdutl, "snapshot", "status", file, "-w", "json"))
+        expect_eq(f"{tool}: etcdutl status: revision", state["revision"], etcd_status["revision"])
+        expect_eq(f"{tool}: etcdutl status: keys", len(state["keys"][state["revision"]]), etcd_status["totalKey"])
+        restored = restore_etcd(file, path(f"etcd-by-{tool}"))
+        compare(f"concur to etcd by {tool}", state, restored)
+        check_next_revision(f"concur to etcd by {tool}", state, restored)
         restored.stop()
     run("etcdctl", "snapshot", "restore", file, "--data-dir", path("etcd-old"))
     older = start_etcd(path("etcd-old"), program=old_etcd)
     compare("concur to etcd 3.4", state, older)
     older.stop()
-    raised = etcd_restored(file, path("etcd-raised"), "--bump-revision", "1000", "--mark-compacted")
-    raised.put("after", "1")
-    raised.ctl("snapshot", "save", path("raised"))
-    state = raised.state()
-    again = concur_restored(path("raised"), path("concur-raised"))
-    compare("raised by etcdutl, then to concur", state, again)
-    again.stop()
-    ours = concur_restored(file, path("concur-bumped"), "--bump-revision", "1000", "--mark-compacted")
-    same("raised by concur: revision", state["revision"] - 1, ours.revision())
-    same("raised by concur: compacted", state["revision"] - 1, ours.compacted())
-    ours.put("after", "1")
-    compare("raised by concur as by etcdutl", state, ours)
-    ours.stop()
-    raised.stop()
+    etcd_bumped = restore_etcd(file, path("etcd-raised"), "--bump-revision", "1000", "--mark-compacted")
+    etcd_bumped.put("after", "1")
+    etcd_bumped.ctl("snapshot", "save", path("raised"))
+    state = etcd_bumped.state()
+    restored = restore_concur(path("raised"), path("concur-raised"))
+    compare("bumped by etcdutl, then to concur", state, restored)
+    restored.stop()
+    concur_bumped = restore_concur(file, path("concur-bumped"), "--bump-revision", "1000", "--mark-compacted")
+    expect_eq("bumped by concur: revision", state["revision"] - 1, concur_bumped.revision())
+    expect_eq("bumped by concur: compacted", state["revision"] - 1, concur_bumped.compacted())
+    concur_bumped.put("after", "1")
+    compare("bumped by concur as by etcdutl", state, concur_bumped)
+    concur_bumped.stop()
+    etcd_bumped.stop()
     source.stop()
     return file
 
 
-def three(file):
-    """Three members from one file agree."""
+def check_restore_of_three_members(file):
+    """Three members that are restored from one file have the same hash."""
     members = [testkit.Member(name, path(name)) for name in ("n1", "n2", "n3")]
     cluster = testkit.initial_cluster(members)
     for member in members:
         run(concur, "snapshot", "restore", file, "--name", member.name, "--data-dir", member.data_dir, "--initial-cluster", cluster)
     for member in members:
         member.start([concur, "serve"], members)
-    every = ",".join(member.client for member in members)
-    testkit.wait_for("a write to the restored members", lambda: testkit.etcdctl(every, "put", "x", "1"))
+    endpoints = ",".join(member.client for member in members)
+    testkit.wait_for("a write to the restored members", lambda: testkit.etcdctl(endpoints, "put", "x", "1"))
     for member in members:
         member.wait_until_serving()
-    hashes = json.loads(run("etcdctl", "--endpoints", every, "endpoint", "hashkv", "-w", "json"))
-    same("three members: one hash", 1, len({answer["HashKV"]["hash"] for answer in hashes}))
-    same("three members: all answer", 3, len(hashes))
+    hashes = json.loads(run("etcdctl", "--endpoints", endpoints, "endpoint", "hashkv", "-w", "json"))
+    expect_eq("three members: one hash", 1, len({response["HashKV"]["hash"] for response in hashes}))
+    expect_eq("three members: all respond", 3, len(hashes))
     for member in members:
         member.stop()
 
 
-taking_over("etcd-3.7")
-taking_over("etcd-3.4", old_etcd)
-taking_over_three()
-three(moving_out(moving_in()))
+check_import("etcd-3.7")
+check_import("etcd-3.4", old_etcd)
+check_import_of_three_members()
+check_restore_of_three_members(check_concur_to_etcd(check_etcd_to_concur()))
 checks.finish()

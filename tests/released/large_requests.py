@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Small requests that ask for much work, against members with a memory limit.
+"""Sends small but expensive requests to members that have a memory limit.
 
-usage: large_requests.py OLD NEW     (two `concur` programs)
+usage: large_requests.py OLD NEW     (two `concur` binaries)
 
-OLD runs out of memory on a transaction with a huge answer, and leaves it in its log. NEW must start from those directories under the same
+OLD runs out of memory on a transaction with a huge response, which stays in its log. NEW must start from those directories under the same
 limit and survive the same request. Then NEW deletes a million keys while `/livez` is probed.
 """
 
@@ -25,7 +25,7 @@ import testkit
 
 ADDRESS_SPACE_KIB = 500_000
 KEYS = 1_000_000
-# A liveness probe of Kubernetes times out after a second by default.
+# A Kubernetes liveness probe times out after one second by default.
 LIVEZ_SECONDS_MAX = 1.0
 
 if len(sys.argv) != 3:
@@ -54,7 +54,7 @@ def put(key: str, value: str) -> dict[str, Any]:
     return {"request_put": {"key": encode(key), "value": encode(value)}}
 
 
-def huge_answer() -> None:
+def check_huge_response() -> None:
     members = [testkit.Member(name, os.path.join(scratch.name, name)) for name in ("n1", "n2", "n3")]
 
     def start(program: str) -> None:
@@ -69,24 +69,24 @@ def huge_answer() -> None:
 
     start(old)
     for n in range(16):
-        checks.has("a value is written", "succeeded", call(members[0], "/v3/kv/txn", {"success": [put(f"f/{n}", "v" * 1_000_000)]}))
+        checks.expect_contains("a value is written", "succeeded", call(members[0], "/v3/kv/txn", {"success": [put(f"f/{n}", "v" * 1_000_000)]}))
     transaction("by the old program")
     testkit.wait_for("the old program to run out of memory", lambda: not all(member.is_running() for member in members))
     for member in members:
         member.stop(signal.SIGKILL)
     start(new)
-    checks.has("the logged request is applied", "by the old program", testkit.etcdctl(members[1].client, "get", "written") or "")
-    checks.has("the client hears that its write was applied", "the write was applied", transaction("by the new program"))
+    checks.expect_contains("the logged request is applied", "by the old program", testkit.etcdctl(members[1].client, "get", "written") or "")
+    checks.expect_contains("the error says that the write was applied", "the write was applied", transaction("by the new program"))
     for member in members:
-        checks.has(f"{member.name} has the write", "by the new program", testkit.etcdctl(member.client, "get", "written") or "")
-    # Only now: each of those reads needs a quorum.
+        checks.expect_contains(f"{member.name} has the write", "by the new program", testkit.etcdctl(member.client, "get", "written") or "")
+    # Stop the members only after all reads, because each read needs a quorum.
     for member in members:
         member.stop()
 
 
-def mass_deletion() -> None:
+def check_mass_deletion() -> None:
     member = testkit.Member("alone", os.path.join(scratch.name, "alone"))
-    # Under this name the program takes etcd's flags.
+    # Under this name, the binary accepts etcd's flags.
     etcd = os.path.join(scratch.name, "etcd")
     os.symlink(new, etcd)
     member.start([etcd, "--max-txn-ops", "4000"])
@@ -98,15 +98,15 @@ def mass_deletion() -> None:
     deletion.start()
     slowest, until = 0.0, time.monotonic() + 5
     while deletion.is_alive() or time.monotonic() < until:
-        began = time.monotonic()
+        started = time.monotonic()
         call(member, "/livez")
-        slowest = max(slowest, time.monotonic() - began)
+        slowest = max(slowest, time.monotonic() - started)
         time.sleep(0.02)
-    checks.has("all keys are deleted", f'"deleted":"{KEYS}"', replies[0])
+    checks.expect_contains("all keys are deleted", f'"deleted":"{KEYS}"', replies[0])
     print(f"the slowest /livez during the deletion took {slowest:.2f} s")
-    checks.holds("/livez answers during the deletion", slowest < LIVEZ_SECONDS_MAX)
+    checks.expect("/livez responds during the deletion", slowest < LIVEZ_SECONDS_MAX)
 
 
-huge_answer()
-mass_deletion()
+check_huge_response()
+check_mass_deletion()
 checks.finish()

@@ -1,6 +1,6 @@
 """The testkit for Python scripts: ports, server processes, waiting and counted checks.
 
-Run as a program, it prints COUNT reserved ports and holds them until its output is closed. `testkit.sh` uses that.
+Run as a program, it prints COUNT reserved ports and holds them until its standard output is closed. `testkit.sh` uses that.
 """
 
 import atexit
@@ -55,12 +55,12 @@ def free_port() -> int:
     return next(_ports)
 
 
-def wait_for(what: str, attempt: Callable[[], T | None]) -> T:
+def wait_for(description: str, attempt: Callable[[], T | None]) -> T:
     """Calls `attempt` until it returns a true value. Exits after the timeout."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not (value := attempt()):
         if time.monotonic() > deadline:
-            sys.exit(f"FAILED: timed out waiting for {what}")
+            sys.exit(f"FAILED: timed out waiting for {description}")
         time.sleep(0.02)
     return value
 
@@ -86,20 +86,20 @@ class Member:
     def is_running(self) -> bool:
         return self.process is not None and self.process.poll() is None
 
-    def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
+    def stop(self, signum: signal.Signals = signal.SIGTERM) -> None:
         if self.process is not None and self.is_running():
-            self.process.send_signal(how)
+            self.process.send_signal(signum)
             self.process.wait(TIMEOUT_SECONDS)
 
     def wait_until_serving(self) -> None:
         """Waits until the member answers a linearizable read from etcdctl."""
 
-        def answers() -> bool:
+        def is_serving() -> bool:
             if not self.is_running():
                 sys.exit(f"FAILED: {self.name} exited\n{self.log_tail()}")
             return etcdctl(self.client, "get", "ready", timeout=2) is not None
 
-        wait_for(f"{self.name} to serve", answers)
+        wait_for(f"{self.name} to serve", is_serving)
 
     def log_tail(self) -> str:
         with open(self.log, errors="replace") as log:
@@ -110,11 +110,11 @@ def initial_cluster(members: Sequence[Member]) -> str:
     return ",".join(f"{member.name}={member.peer_url}" for member in members)
 
 
-def etcdctl(endpoints: str, *words: str, timeout: int = 10) -> str | None:
+def etcdctl(endpoints: str, *args: str, timeout: int = 10) -> str | None:
     """Returns etcdctl's output, or None if it fails."""
-    command = ["etcdctl", "--endpoints", endpoints, "--command-timeout", f"{timeout}s", *words]
-    done = subprocess.run(command, env={**os.environ, "ETCDCTL_API": "3"}, capture_output=True, text=True)
-    return done.stdout if done.returncode == 0 else None
+    command = ["etcdctl", "--endpoints", endpoints, "--command-timeout", f"{timeout}s", *args]
+    result = subprocess.run(command, env={**os.environ, "ETCDCTL_API": "3"}, capture_output=True, text=True)
+    return result.stdout if result.returncode == 0 else None
 
 
 class Checks:
@@ -123,18 +123,18 @@ class Checks:
     def __init__(self) -> None:
         self.passed, self.failed = 0, 0
 
-    def holds(self, name: str, condition: bool, details: str = "") -> None:
+    def expect(self, name: str, condition: bool, details: str = "") -> None:
         if condition:
             self.passed += 1
         else:
             self.failed += 1
             print(f"FAILED {name} {details}")
 
-    def same(self, name: str, expected: object, actual: object) -> None:
-        self.holds(name, expected == actual, f"\n  expected: {str(expected)[:600]}\n  actual:   {str(actual)[:600]}")
+    def expect_eq(self, name: str, expected: object, actual: object) -> None:
+        self.expect(name, expected == actual, f"\n  expected: {str(expected)[:600]}\n  actual:   {str(actual)[:600]}")
 
-    def has(self, name: str, part: str, actual: str) -> None:
-        self.holds(name, part in actual, f"\n  expected part: {part}\n  actual:        {actual[:600]}")
+    def expect_contains(self, name: str, substring: str, actual: str) -> None:
+        self.expect(name, substring in actual, f"\n  expected substring: {substring}\n  actual:             {actual[:600]}")
 
     def finish(self) -> None:
         print(f"{self.passed} passed, {self.failed} failed")

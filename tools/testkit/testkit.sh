@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The testkit for Bash scripts: ports, server processes, waiting and counted checks. A script sources it.
-# It gets the temporary directory $dir. On exit, its servers are stopped and the directory is removed.
+# The testkit for Bash scripts: ports, server processes, waiting and counted checks. Source this file.
+# It creates the temporary directory $dir. On exit, the script's servers are stopped and the directory is removed.
 
 export ETCDCTL_API=3
 dir=$(mktemp -d)
@@ -13,7 +13,7 @@ trap 'stop_servers; rm -rf "$dir"' EXIT
 exec {reserved_ports}< <(exec python3 "$(dirname "${BASH_SOURCE[0]}")/testkit.py" "${TESTKIT_PORTS:-20}")
 
 free_port() {
-  # One read takes five digits and the line break, so subshells can call this at the same time.
+  # Each read consumes exactly five digits and a newline, so subshells can call this concurrently.
   timeout 60 head -c 6 <&"$reserved_ports" || { echo "no reserved port is left; raise TESTKIT_PORTS" >&2; return 1; }
 }
 
@@ -59,15 +59,15 @@ wait_for() {
   done
 }
 
-# abort MESSAGE: exits, with the ends of the servers' logs.
+# abort MESSAGE: prints the tail of each server's log and exits.
 abort() {
   echo "FAILED: $1" >&2
   tail -n 12 "$dir"/*.log >&2
   exit 1
 }
 
-# same NAME EXPECTED ACTUAL
-same() {
+# expect_eq NAME EXPECTED ACTUAL
+expect_eq() {
   if [ "$2" = "$3" ]; then
     passed=$((passed + 1))
   else
@@ -76,12 +76,12 @@ same() {
   fi
 }
 
-# has NAME PART ACTUAL
-has() {
-  if [[ $3 == *"$2"* ]]; then same "$1" "" ""; else same "$1" "...$2..." "$3"; fi
+# expect_contains NAME SUBSTRING ACTUAL
+expect_contains() {
+  if [[ $3 == *"$2"* ]]; then expect_eq "$1" "" ""; else expect_eq "$1" "...$2..." "$3"; fi
 }
 
-# Prints the counts, and fails if a check did.
+# Prints the counts, and fails if any check failed.
 finish() {
   printf '%d passed, %d failed\n' "$passed" "$failed"
   [ "$failed" = 0 ]

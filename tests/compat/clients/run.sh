@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The suites of etcd's clients: each against a real etcd first, then against Concur, and a table of both. CONCUR is the program, STRATEGIES (raft unless
-# given) what it is started with, one after the other, with commas between. With CONCUR_CLIENTS_WRITE=1 the table goes into docs/etcd-clients.md. Fails if a
-# test passes against etcd and not against Concur, unless `known` names it with a reason, and if one that `known` names passes. Two suites run at a time.
+# Runs the test suites of etcd's clients against etcd and then against Concur, two suites at a time, and prints a table of the results.
+# CONCUR is the binary. STRATEGIES is a comma-separated list and defaults to raft. CONCUR_CLIENTS_WRITE=1 writes the table to docs/etcd-clients.md.
+# Fails if a test passes only against etcd and is not listed in `known`, or if a listed test passes against Concur.
 # `cargo xtask full etcd` installs the toolchains that the suites need.
 set -euo pipefail
 [ $# -ge 1 ] || { echo "usage: $0 CONCUR [STRATEGIES] [SUITE...]" >&2; exit 64; }
@@ -20,7 +20,7 @@ TESTKIT_PORTS=$((${#suites[@]} * (2 + 6 * ${#strategies[@]})))
 "$here/../etcd/build.sh" "$target/etcd"
 etcd=$(realpath "$target/etcd/etcd")
 
-# One test's verdict a line, "passed NAME", "failed NAME" or "skipped NAME": that is what each suite_NAME prints.
+# Each suite_NAME function prints one line per test: "passed NAME", "failed NAME" or "skipped NAME".
 pytest_verdicts() { sed -n 's/^\(PASSED\|FAILED\|ERROR\|SKIPPED\) \([^ ]*\).*/\1 \2/p' | sed 's/^PASSED/passed/; s/^FAILED/failed/; s/^ERROR/failed/; s/^SKIPPED/skipped/'; }
 venv() { # NAME PACKAGE...
   [ -x "$tools/$1/bin/python" ] && [ -e "$tools/$1/done" ] && return
@@ -48,7 +48,7 @@ suite_aetcd() {
 
 prepare_etcd3() { venv etcd3 etcd3==0.12.0 'protobuf<3.21' pytest pytest-timeout hypothesis mock six tenacity; sdist etcd3 0.12.0; }
 suite_etcd3() {
-  # Hypothesis fails what takes longer than 200 ms, unless it is told that it runs where machines are busy.
+  # CI=true disables the 200 ms deadline of Hypothesis, which a busy machine would miss.
   (cd "$tools/etcd3-0.12.0" && CI=true PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python PYTHON_ETCD_HTTP_URL=http://$endpoint "$tools/etcd3/bin/python" -m pytest -q -rA \
     --timeout 60 -p no:cacheprovider tests 2>&1 | tee "$1" | pytest_verdicts)
 }
@@ -113,23 +113,23 @@ is_known() { # SUITE TEST STRATEGY
 }
 rows=""
 for suite in "${suites[@]}"; do
-  [ -e "$dir/$suite.done" ] || { echo "$suite: did not come to its end" >&2; exit 1; }
-  [ "$(count passed "$dir/$suite.etcd")" -gt 0 ] || { echo "$suite: nothing passed against etcd" >&2; tail -40 "$dir/$suite.etcd.log" >&2; exit 1; }
+  [ -e "$dir/$suite.done" ] || { echo "$suite: did not finish" >&2; exit 1; }
+  [ "$(count passed "$dir/$suite.etcd")" -gt 0 ] || { echo "$suite: no test passed against etcd" >&2; tail -40 "$dir/$suite.etcd.log" >&2; exit 1; }
   rows+="| $suite |$(cell "$dir/$suite.etcd")"
   for strategy in "${strategies[@]}"; do
     verdicts=$dir/$suite.$strategy
     rows+=$(cell "$verdicts")
     passed=$((passed + $(count passed "$verdicts")))
-    # What passes against etcd and not here, or the other way round.
+    # Report unexpected failures, and then known failures that pass.
     while read -r name; do
       if is_known "$suite" "$name" "$strategy"; then continue; fi
       failed=$((failed + 1))
-      echo "FAILED $suite: $name passes against etcd and not against Concur with $strategy"
+      echo "FAILED $suite: $name passes against etcd but fails against Concur with $strategy"
       grep -nE "(FAIL|Error|error|panicked).*" "$verdicts.log" | tail -8 || true
     done < <(comm -23 <(sed -n 's/^passed //p' "$dir/$suite.etcd" | sort) <(sed -n 's/^passed //p' "$verdicts" | sort))
     while read -r name; do
       if is_known "$suite" "$name" "$strategy"; then
-        failed=$((failed + 1)); echo "FAILED $suite: $name is known to fail with $strategy, and passes"
+        failed=$((failed + 1)); echo "FAILED $suite: $name is listed in the known failures for $strategy, but passes"
       fi
     done < <(sed -n 's/^passed //p' "$verdicts")
   done

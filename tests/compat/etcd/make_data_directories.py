@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Makes the data directories of a real etcd that the tests read: crates/concur-cli/tests/data/etcd.
+"""Generates the test fixtures in crates/concur-cli/tests/data/etcd with etcd.
 
-usage: make_data_directories.py DIRECTORY-OF-THE-BUILT-ETCD
+usage: make_data_directories.py ETCD_BUILD_DIR
 
-`killed` is one member that was killed right after its last write, so that its log goes further than its database. `e1`, `e2` and `e3` are
-one cluster: e3 was stopped cleanly before the last write, the others after it. What etcd reserves behind its data is cut off. Needs etcdctl.
+`killed` is a single member that was killed right after its last write, so its log is ahead of its database. `e1`, `e2` and `e3` form one
+cluster: e3 was stopped cleanly before the last write, and the others after it. Preallocated space is trimmed from the files. Needs etcdctl.
 """
 import os
 import shutil
@@ -32,37 +32,37 @@ def start(name, cluster):
     return members[name]
 
 
-def ctl(name, *words):
-    testkit.wait_for(f"{name} to answer", lambda: testkit.etcdctl(members[name].client, *words) is not None)
+def ctl(name, *args):
+    testkit.wait_for(f"{name} to respond", lambda: testkit.etcdctl(members[name].client, *args) is not None)
 
 
-def keep(name):
-    """Copies a directory without what is reserved in its files."""
+def save_fixture(name):
+    """Copies a data directory without its preallocated space."""
     source, target = os.path.join(scratch, name, "member"), os.path.join(data, name, "member")
     shutil.rmtree(os.path.join(data, name), ignore_errors=True)
     os.makedirs(os.path.join(target, "snap"))
     os.makedirs(os.path.join(target, "wal"))
     with open(os.path.join(source, "snap/db"), "rb") as file:
         database = file.read()
-    pages = max(struct.unpack_from("<Q", database, at + 16 + 40)[0] for at in (0, 4096))
+    pages = max(struct.unpack_from("<Q", database, offset + 16 + 40)[0] for offset in (0, 4096))
     with open(os.path.join(target, "snap/db"), "wb") as file:
         file.write(database[: pages * 4096])
     for log in os.listdir(os.path.join(source, "wal")):
         if log.endswith(".wal"):
             with open(os.path.join(source, "wal", log), "rb") as file:
                 records = file.read().rstrip(b"\0")
-            # A record ends with its padding.
+            # Restore the last record's padding.
             with open(os.path.join(target, "wal", log), "wb") as file:
                 file.write(records + bytes(-len(records) % 8 + 8))
 
 
-one = start("killed", ["killed"])
+killed = start("killed", ["killed"])
 ctl("killed", "put", "a", "1")
 time.sleep(1)
 ctl("killed", "put", "b", "2")
 ctl("killed", "put", "c", "3")
-one.stop(signal.SIGKILL)
-keep("killed")
+killed.stop(signal.SIGKILL)
+save_fixture("killed")
 
 cluster = ["e1", "e2", "e3"]
 running = {name: start(name, cluster) for name in cluster}
@@ -74,5 +74,5 @@ ctl("e2", "get", "b")
 running["e1"].stop()
 running["e2"].stop()
 for name in cluster:
-    keep(name)
+    save_fixture(name)
 shutil.rmtree(scratch)

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Makes the file of a real etcd that the tests read: crates/concur-server/tests/data/etcd.snapshot. Needs etcdctl; leases get other ids
-# where it is made again, and everything else is the same.
+# Generates the test fixture crates/concur-server/tests/data/etcd.snapshot with etcd. Needs etcdctl. Only the lease ids differ between runs.
+# The trailing comments give each write's revision.
 set -euo pipefail
-[ $# = 1 ] || { echo "usage: $0 DIRECTORY-OF-THE-BUILT-ETCD" >&2; exit 64; }
+[ $# = 1 ] || { echo "usage: $0 ETCD_BUILD_DIR" >&2; exit 64; }
 here=$(dirname "$(realpath "$0")")
 tools=$(realpath "$1")
 "$here/build.sh" "$tools"
@@ -16,7 +16,7 @@ etcdctl put b 1           # 4
 etcdctl del b             # 5
 etcdctl put c 1           # 6
 etcdctl put c 2           # 7
-etcdctl del c             # 8, to which it is compacted
+etcdctl del c             # 8, the compacted revision
 etcdctl compaction 8 --physical
 etcdctl put a 3           # 9
 etcdctl put b again       # 10

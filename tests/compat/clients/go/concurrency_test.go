@@ -32,7 +32,7 @@ func TestMutex(t *testing.T) {
 	c, ctx, p := open(t)
 	one, other := concurrency.NewMutex(session(t, c), p+"m"), concurrency.NewMutex(session(t, c), p+"m")
 	must(t, one.Lock(ctx))
-	same(t, "held", errors.Is(other.TryLock(ctx), concurrency.ErrLocked), true)
+	assertEqual(t, "held", errors.Is(other.TryLock(ctx), concurrency.ErrLocked), true)
 	got := make(chan error, 1)
 	go func() { got <- other.Lock(ctx) }()
 	select {
@@ -61,7 +61,7 @@ func TestMutexOfManySessions(t *testing.T) {
 				}
 				inside++
 				if inside != 1 {
-					t.Error("two are inside")
+					t.Error("two sessions hold the mutex")
 				}
 				total++
 				inside--
@@ -72,32 +72,32 @@ func TestMutexOfManySessions(t *testing.T) {
 		}()
 	}
 	wait.Wait()
-	same(t, "turns", total, 40)
+	assertEqual(t, "acquisitions", total, 40)
 }
 
 func TestElection(t *testing.T) {
 	c, ctx, p := open(t)
 	one, other := concurrency.NewElection(session(t, c), p+"e"), concurrency.NewElection(session(t, c), p+"e")
 	_, err := one.Leader(ctx)
-	same(t, "nobody", errors.Is(err, concurrency.ErrElectionNoLeader), true)
+	assertEqual(t, "no leader", errors.Is(err, concurrency.ErrElectionNoLeader), true)
 	observed := one.Observe(ctx)
 	must(t, one.Campaign(ctx, "one"))
-	same(t, "observed", values((<-observed).Kvs), "one")
+	assertEqual(t, "observed", values((<-observed).Kvs), "one")
 	must(t, one.Proclaim(ctx, "uno"))
-	same(t, "proclaimed", values((<-observed).Kvs), "uno")
+	assertEqual(t, "proclaimed", values((<-observed).Kvs), "uno")
 	won := make(chan error, 1)
 	go func() { won <- other.Campaign(ctx, "other") }()
 	select {
 	case <-won:
-		t.Fatal("two lead")
+		t.Fatal("two leaders")
 	case <-time.After(300 * time.Millisecond):
 	}
 	must(t, one.Resign(ctx))
 	must(t, <-won)
-	same(t, "observed the next", values((<-observed).Kvs), "other")
+	assertEqual(t, "observed the next", values((<-observed).Kvs), "other")
 	leader, err := other.Leader(ctx)
 	must(t, err)
-	same(t, "leads", values(leader.Kvs), "other")
+	assertEqual(t, "leads", values(leader.Kvs), "other")
 }
 
 func TestStm(t *testing.T) {
@@ -134,7 +134,7 @@ func TestStm(t *testing.T) {
 			sum += n
 		}
 		if level != concurrency.ReadCommitted {
-			same(t, "sum", sum, 400)
+			assertEqual(t, "sum", sum, 400)
 		}
 	}
 }
@@ -147,12 +147,12 @@ func TestNaming(t *testing.T) {
 	must(t, err)
 	must(t, m.AddEndpoint(ctx, p+"service/a", endpoints.Endpoint{Addr: "127.0.0.1:1", Metadata: "x"}))
 	update := <-w
-	same(t, "added", fmt.Sprint(len(update), update[0].Op, update[0].Endpoint.Addr), fmt.Sprint(1, endpoints.Add, "127.0.0.1:1"))
+	assertEqual(t, "added", fmt.Sprint(len(update), update[0].Op, update[0].Endpoint.Addr), fmt.Sprint(1, endpoints.Add, "127.0.0.1:1"))
 	listed, err := m.List(ctx)
 	must(t, err)
-	same(t, "listed", len(listed), 1)
+	assertEqual(t, "listed", len(listed), 1)
 	must(t, m.DeleteEndpoint(ctx, p+"service/a"))
-	same(t, "deleted", (<-w)[0].Op, endpoints.Delete)
+	assertEqual(t, "deleted", (<-w)[0].Op, endpoints.Delete)
 	_, err = resolver.NewBuilder(c)
 	must(t, err)
 }
@@ -166,14 +166,14 @@ func TestLockService(t *testing.T) {
 	must(t, err)
 	held, err := locks.Lock(ctx, &lpb.LockRequest{Name: []byte(p + "m"), Lease: int64(one.ID)})
 	must(t, err)
-	same(t, "key", string(held.Key), fmt.Sprintf("%sm/%x", p, int64(one.ID)))
+	assertEqual(t, "key", string(held.Key), fmt.Sprintf("%sm/%x", p, int64(one.ID)))
 	again, err := locks.Lock(ctx, &lpb.LockRequest{Name: []byte(p + "m"), Lease: int64(one.ID)})
 	must(t, err)
-	same(t, "the same again", string(again.Key), string(held.Key))
+	assertEqual(t, "relocking returns the same key", string(again.Key), string(held.Key))
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	_, err = locks.Lock(short, &lpb.LockRequest{Name: []byte(p + "m"), Lease: int64(other.ID)})
 	cancel()
-	same(t, "waits", status.Code(err), "DeadlineExceeded")
+	assertEqual(t, "waits", status.Code(err), "DeadlineExceeded")
 	next := make(chan error, 1)
 	go func() {
 		_, err := locks.Lock(ctx, &lpb.LockRequest{Name: []byte(p + "m"), Lease: int64(other.ID)})
@@ -183,9 +183,9 @@ func TestLockService(t *testing.T) {
 	must(t, err)
 	must(t, <-next)
 	_, err = locks.Lock(ctx, &lpb.LockRequest{Name: []byte(p + "m"), Lease: 0x7777777777})
-	same(t, "no lease", line(status.Code(err), status.Convert(err).Message()), "Unknown etcdserver: requested lease not found")
+	assertEqual(t, "no lease", line(status.Code(err), status.Convert(err).Message()), "Unknown etcdserver: requested lease not found")
 	_, err = locks.Unlock(ctx, &lpb.UnlockRequest{})
-	same(t, "no key", line(status.Code(err), status.Convert(err).Message()), "Unknown etcdserver: key is not provided")
+	assertEqual(t, "no key", line(status.Code(err), status.Convert(err).Message()), "Unknown etcdserver: key is not provided")
 }
 
 func TestElectionService(t *testing.T) {
@@ -193,34 +193,34 @@ func TestElectionService(t *testing.T) {
 	elections := epb.NewElectionClient(c.ActiveConnection())
 	name := []byte(p + "e")
 	_, err := elections.Leader(ctx, &epb.LeaderRequest{Name: name})
-	same(t, "nobody", line(status.Code(err), status.Convert(err).Message()), "Unknown election: no leader")
+	assertEqual(t, "no leader", line(status.Code(err), status.Convert(err).Message()), "Unknown election: no leader")
 	lease, err := c.Grant(ctx, 30)
 	must(t, err)
 	observed, err := elections.Observe(ctx, &epb.LeaderRequest{Name: name})
 	must(t, err)
 	won, err := elections.Campaign(ctx, &epb.CampaignRequest{Name: name, Lease: int64(lease.ID), Value: []byte("one")})
 	must(t, err)
-	same(t, "key", line(string(won.Leader.Key), won.Leader.Rev > 0), fmt.Sprintf("%se/%x true", p, int64(lease.ID)))
+	assertEqual(t, "key", line(string(won.Leader.Key), won.Leader.Rev > 0), fmt.Sprintf("%se/%x true", p, int64(lease.ID)))
 	seen, err := observed.Recv()
 	must(t, err)
-	same(t, "observed", string(seen.Kv.Value), "one")
+	assertEqual(t, "observed", string(seen.Kv.Value), "one")
 	_, err = elections.Proclaim(ctx, &epb.ProclaimRequest{Leader: won.Leader, Value: []byte("uno")})
 	must(t, err)
 	seen, err = observed.Recv()
 	must(t, err)
-	same(t, "observed", string(seen.Kv.Value), "uno")
+	assertEqual(t, "observed", string(seen.Kv.Value), "uno")
 	leader, err := elections.Leader(ctx, &epb.LeaderRequest{Name: name})
 	must(t, err)
-	same(t, "leader", string(leader.Kv.Value), "uno")
+	assertEqual(t, "leader", string(leader.Kv.Value), "uno")
 	_, err = elections.Resign(ctx, &epb.ResignRequest{Leader: won.Leader})
 	must(t, err)
 	_, err = elections.Proclaim(ctx, &epb.ProclaimRequest{Leader: won.Leader, Value: []byte("x")})
-	same(t, "not leader", line(status.Code(err), status.Convert(err).Message()), "Unknown election: not leader")
+	assertEqual(t, "not leader", line(status.Code(err), status.Convert(err).Message()), "Unknown election: not leader")
 	_, err = elections.Resign(ctx, &epb.ResignRequest{})
-	same(t, "no leader given", line(status.Code(err), status.Convert(err).Message()), `Unknown "leader" field must be provided`)
+	assertEqual(t, "no leader given", line(status.Code(err), status.Convert(err).Message()), `Unknown "leader" field must be provided`)
 }
 
-// What writes take while a hundred thousand leases end; printed, not judged. Only if asked for.
+// Logs put latencies while 100,000 leases expire, without asserting them. Runs only if CONCUR_MANY_LEASES is set.
 func TestHundredThousandLeases(t *testing.T) {
 	if os.Getenv("CONCUR_MANY_LEASES") == "" {
 		t.Skip("CONCUR_MANY_LEASES is not set")
@@ -228,7 +228,7 @@ func TestHundredThousandLeases(t *testing.T) {
 	c, _, p := open(t)
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	worst := func() time.Duration {
+	measurePuts := func() time.Duration {
 		var all []time.Duration
 		for i := range 200 {
 			began := time.Now()
@@ -237,10 +237,10 @@ func TestHundredThousandLeases(t *testing.T) {
 			all = append(all, time.Since(began))
 		}
 		slices.Sort(all)
-		t.Logf("puts: median %v, 99 %% %v, worst %v", all[100], all[197], all[199])
+		t.Logf("puts: median %v, p99 %v, max %v", all[100], all[197], all[199])
 		return all[199]
 	}
-	worst()
+	measurePuts()
 	const count, ttl = 100000, 60
 	var wait sync.WaitGroup
 	began := time.Now()
@@ -269,7 +269,7 @@ func TestHundredThousandLeases(t *testing.T) {
 		if got.Count == 0 {
 			return
 		}
-		worst()
+		measurePuts()
 		time.Sleep(2 * time.Second)
 	}
 }

@@ -1,4 +1,4 @@
-// etcd's own Go client against whatever endpoints it is given: ETCD_ENDPOINTS, comma-separated. Every test uses a prefix of its own.
+// Tests etcd's Go client against the comma-separated endpoints in ETCD_ENDPOINTS. Each test uses its own key prefix.
 package clients
 
 import (
@@ -40,14 +40,14 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func same(t *testing.T, what string, got, want any) {
+func assertEqual(t *testing.T, what string, got, want any) {
 	t.Helper()
 	if fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Fatalf("%s: got %v, want %v", what, got, want)
 	}
 }
 
-// line joins with a space between.
+// line joins its arguments with spaces.
 func line(all ...any) string { return strings.TrimSuffix(fmt.Sprintln(all...), "\n") }
 
 func values(kvs []*mvccpb.KeyValue) string {
@@ -64,23 +64,23 @@ func TestPutGetDelete(t *testing.T) {
 	must(t, err)
 	second, err := c.Put(ctx, p+"a", "2", v3.WithPrevKV())
 	must(t, err)
-	same(t, "previous", string(second.PrevKv.Value), "1")
-	same(t, "revision", second.Header.Revision, first.Header.Revision+1)
+	assertEqual(t, "previous", string(second.PrevKv.Value), "1")
+	assertEqual(t, "revision", second.Header.Revision, first.Header.Revision+1)
 	got, err := c.Get(ctx, p+"a")
 	must(t, err)
-	same(t, "value", values(got.Kvs), "2")
-	same(t, "version", got.Kvs[0].Version, 2)
+	assertEqual(t, "value", values(got.Kvs), "2")
+	assertEqual(t, "version", got.Kvs[0].Version, 2)
 	old, err := c.Get(ctx, p+"a", v3.WithRev(first.Header.Revision))
 	must(t, err)
-	same(t, "old value", values(old.Kvs), "1")
+	assertEqual(t, "old value", values(old.Kvs), "1")
 	gone, err := c.Delete(ctx, p+"a", v3.WithPrevKV())
 	must(t, err)
-	same(t, "deleted", gone.Deleted, 1)
-	same(t, "deleted value", string(gone.PrevKvs[0].Value), "2")
+	assertEqual(t, "deleted", gone.Deleted, 1)
+	assertEqual(t, "deleted value", string(gone.PrevKvs[0].Value), "2")
 	none, err := c.Delete(ctx, p+"a")
 	must(t, err)
-	same(t, "deleted again", none.Deleted, 0)
-	same(t, "no new revision", none.Header.Revision, gone.Header.Revision)
+	assertEqual(t, "deleted again", none.Deleted, 0)
+	assertEqual(t, "no new revision", none.Header.Revision, gone.Header.Revision)
 }
 
 func TestRangeOptions(t *testing.T) {
@@ -95,24 +95,24 @@ func TestRangeOptions(t *testing.T) {
 		must(t, err)
 		return got
 	}
-	same(t, "by key", values(get().Kvs), "8 7 9 6")
-	same(t, "descending", values(get(v3.WithSort(v3.SortByKey, v3.SortDescend)).Kvs), "6 9 7 8")
-	same(t, "by value", values(get(v3.WithSort(v3.SortByValue, v3.SortAscend)).Kvs), "6 7 8 9")
-	same(t, "by creation", values(get(v3.WithSort(v3.SortByCreateRevision, v3.SortDescend)).Kvs), "6 7 8 9")
+	assertEqual(t, "by key", values(get().Kvs), "8 7 9 6")
+	assertEqual(t, "descending", values(get(v3.WithSort(v3.SortByKey, v3.SortDescend)).Kvs), "6 9 7 8")
+	assertEqual(t, "by value", values(get(v3.WithSort(v3.SortByValue, v3.SortAscend)).Kvs), "6 7 8 9")
+	assertEqual(t, "by creation", values(get(v3.WithSort(v3.SortByCreateRevision, v3.SortDescend)).Kvs), "6 7 8 9")
 	limited := get(v3.WithLimit(2))
-	same(t, "limited", line(values(limited.Kvs), limited.More, limited.Count), "8 7 true 4")
-	same(t, "counted", get(v3.WithCountOnly()).Count, 4)
-	same(t, "keys only", values(get(v3.WithKeysOnly()).Kvs), "   ")
-	same(t, "serializable", len(get(v3.WithSerializable()).Kvs), 4)
+	assertEqual(t, "limited", line(values(limited.Kvs), limited.More, limited.Count), "8 7 true 4")
+	assertEqual(t, "counted", get(v3.WithCountOnly()).Count, 4)
+	assertEqual(t, "keys only", values(get(v3.WithKeysOnly()).Kvs), "   ")
+	assertEqual(t, "serializable", len(get(v3.WithSerializable()).Kvs), 4)
 	last, err := c.Get(ctx, p, v3.WithLastRev()...)
 	must(t, err)
-	same(t, "last", values(last.Kvs), "6")
+	assertEqual(t, "last", values(last.Kvs), "6")
 	since, err := c.Get(ctx, p, v3.WithPrefix(), v3.WithMinModRev(last.Kvs[0].ModRevision))
 	must(t, err)
-	same(t, "since", values(since.Kvs), "6")
+	assertEqual(t, "since", values(since.Kvs), "6")
 	from, err := c.Get(ctx, p+"c", v3.WithRange(p+"z"))
 	must(t, err)
-	same(t, "range", values(from.Kvs), "9 6")
+	assertEqual(t, "range", values(from.Kvs), "9 6")
 }
 
 func TestRangeStream(t *testing.T) {
@@ -125,7 +125,7 @@ func TestRangeStream(t *testing.T) {
 	must(t, err)
 	got, err := v3.GetStreamToGetResponse(stream)
 	must(t, err)
-	same(t, "streamed", line(len(got.Kvs), got.More, got.Count, got.Header.Revision > 0), "60 true 100 true")
+	assertEqual(t, "streamed", line(len(got.Kvs), got.More, got.Count, got.Header.Revision > 0), "60 true 100 true")
 }
 
 func TestErrors(t *testing.T) {
@@ -133,31 +133,31 @@ func TestErrors(t *testing.T) {
 	put, err := c.Put(ctx, p+"a", "1")
 	must(t, err)
 	_, err = c.Put(ctx, "", "1")
-	same(t, "empty key", errors.Is(err, rpctypes.ErrEmptyKey), true)
+	assertEqual(t, "empty key", errors.Is(err, rpctypes.ErrEmptyKey), true)
 	_, err = c.Get(ctx, p+"a", v3.WithRev(put.Header.Revision+1000000))
-	same(t, "future", errors.Is(err, rpctypes.ErrFutureRev), true)
+	assertEqual(t, "future", errors.Is(err, rpctypes.ErrFutureRev), true)
 	_, err = c.Put(ctx, p+"none", "", v3.WithIgnoreValue())
-	same(t, "ignored value of none", errors.Is(err, rpctypes.ErrKeyNotFound), true)
+	assertEqual(t, "ignore the value of a missing key", errors.Is(err, rpctypes.ErrKeyNotFound), true)
 	_, err = c.Put(ctx, p+"a", "", v3.WithLease(0x7777777777))
-	same(t, "no lease", errors.Is(err, rpctypes.ErrLeaseNotFound), true)
+	assertEqual(t, "no lease", errors.Is(err, rpctypes.ErrLeaseNotFound), true)
 	_, err = c.Txn(ctx).Then(v3.OpPut(p+"a", ""), v3.OpPut(p+"a", "")).Commit()
-	same(t, "twice", errors.Is(err, rpctypes.ErrDuplicateKey), true)
+	assertEqual(t, "duplicate key", errors.Is(err, rpctypes.ErrDuplicateKey), true)
 	var many []v3.Op
 	for range 129 {
 		many = append(many, v3.OpGet(p+"a"))
 	}
 	_, err = c.Txn(ctx).Then(many...).Commit()
-	same(t, "too many", errors.Is(err, rpctypes.ErrTooManyOps), true)
+	assertEqual(t, "too many", errors.Is(err, rpctypes.ErrTooManyOps), true)
 	_, err = c.Put(ctx, p+"a", strings.Repeat("x", 1900000))
-	same(t, "too large", errors.Is(err, rpctypes.ErrRequestTooLarge), true)
+	assertEqual(t, "too large", errors.Is(err, rpctypes.ErrRequestTooLarge), true)
 	_, err = c.Revoke(ctx, 0x7777777777)
-	same(t, "revoke none", errors.Is(err, rpctypes.ErrLeaseNotFound), true)
+	assertEqual(t, "revoke an unknown lease", errors.Is(err, rpctypes.ErrLeaseNotFound), true)
 	_, err = c.Authenticate(ctx, "a", "b")
-	same(t, "no auth", errors.Is(err, rpctypes.ErrAuthNotEnabled), true)
+	assertEqual(t, "no auth", errors.Is(err, rpctypes.ErrAuthNotEnabled), true)
 	_, err = c.MemberRemove(ctx, 1234)
-	same(t, "no member", errors.Is(err, rpctypes.ErrMemberNotFound), true)
+	assertEqual(t, "no member", errors.Is(err, rpctypes.ErrMemberNotFound), true)
 	_, err = c.MoveLeader(ctx, 1234)
-	same(t, "no transferee", err != nil, true)
+	assertEqual(t, "no transferee", err != nil, true)
 }
 
 func TestCompact(t *testing.T) {
@@ -169,14 +169,14 @@ func TestCompact(t *testing.T) {
 	_, err = c.Compact(ctx, second.Header.Revision, v3.WithCompactPhysical())
 	must(t, err)
 	_, err = c.Get(ctx, p+"a", v3.WithRev(first.Header.Revision))
-	same(t, "compacted", errors.Is(err, rpctypes.ErrCompacted), true)
+	assertEqual(t, "compacted", errors.Is(err, rpctypes.ErrCompacted), true)
 	_, err = c.Compact(ctx, second.Header.Revision)
-	same(t, "again", errors.Is(err, rpctypes.ErrCompacted), true)
+	assertEqual(t, "again", errors.Is(err, rpctypes.ErrCompacted), true)
 	_, err = c.Compact(ctx, second.Header.Revision+1000000)
-	same(t, "future", errors.Is(err, rpctypes.ErrFutureRev), true)
+	assertEqual(t, "future", errors.Is(err, rpctypes.ErrFutureRev), true)
 	now, err := c.Get(ctx, p+"a", v3.WithRev(second.Header.Revision))
 	must(t, err)
-	same(t, "kept", values(now.Kvs), "2")
+	assertEqual(t, "kept", values(now.Kvs), "2")
 }
 
 func TestTxn(t *testing.T) {
@@ -188,12 +188,12 @@ func TestTxn(t *testing.T) {
 		Then(v3.OpPut(p+"b", "2"), v3.OpGet(p+"b"), v3.OpTxn(nil, []v3.Op{v3.OpPut(p+"c", "3")}, nil), v3.OpDelete(p+"a")).
 		Else(v3.OpGet(p + "a")).Commit()
 	must(t, err)
-	same(t, "succeeded", txn.Succeeded, true)
-	same(t, "sees its own", values(txn.Responses[1].GetResponseRange().Kvs), "2")
-	same(t, "deleted", txn.Responses[3].GetResponseDeleteRange().Deleted, 1)
+	assertEqual(t, "succeeded", txn.Succeeded, true)
+	assertEqual(t, "reads its own write", values(txn.Responses[1].GetResponseRange().Kvs), "2")
+	assertEqual(t, "deleted", txn.Responses[3].GetResponseDeleteRange().Deleted, 1)
 	other, err := c.Txn(ctx).If(v3.Compare(v3.Value(p).WithPrefix(), ">", "2")).Then().Else(v3.OpGet(p, v3.WithPrefix())).Commit()
 	must(t, err)
-	same(t, "failed", line(other.Succeeded, values(other.Responses[0].GetResponseRange().Kvs)), "false 2 3")
+	assertEqual(t, "failed", line(other.Succeeded, values(other.Responses[0].GetResponseRange().Kvs)), "false 2 3")
 }
 
 func collect(t *testing.T, w v3.WatchChan, count int) []string {
@@ -214,7 +214,7 @@ func collect(t *testing.T, w v3.WatchChan, count int) []string {
 				seen = append(seen, fmt.Sprintf("%s:%s=%s%s", e.Type, key, e.Kv.Value, prev))
 			}
 		case <-time.After(30 * time.Second):
-			t.Fatalf("nothing came; so far %v", seen)
+			t.Fatalf("timed out waiting for events; received %v", seen)
 		}
 	}
 	return seen
@@ -226,13 +226,13 @@ func TestWatch(t *testing.T) {
 	must(t, err)
 	history := c.Watch(ctx, p, v3.WithPrefix(), v3.WithRev(first.Header.Revision), v3.WithPrevKV())
 	later := c.Watch(ctx, p, v3.WithPrefix(), v3.WithFilterPut(), v3.WithCreatedNotify())
-	same(t, "created", (<-later).Created, true)
+	assertEqual(t, "created", (<-later).Created, true)
 	_, err = c.Put(ctx, p+"a", "2")
 	must(t, err)
 	_, err = c.Delete(ctx, p+"a")
 	must(t, err)
-	same(t, "history", collect(t, history, 3), []string{"PUT:a=1", "PUT:a=2<1", "DELETE:a=<2"})
-	same(t, "filtered", collect(t, later, 1), []string{"DELETE:a="})
+	assertEqual(t, "history", collect(t, history, 3), []string{"PUT:a=1", "PUT:a=2<1", "DELETE:a=<2"})
+	assertEqual(t, "filtered", collect(t, later, 1), []string{"DELETE:a="})
 }
 
 func TestWatchCompacted(t *testing.T) {
@@ -244,7 +244,7 @@ func TestWatchCompacted(t *testing.T) {
 	_, err = c.Compact(ctx, last.Header.Revision)
 	must(t, err)
 	r := <-c.Watch(ctx, p, v3.WithPrefix(), v3.WithRev(1))
-	same(t, "compacted", line(errors.Is(r.Err(), rpctypes.ErrCompacted), r.CompactRevision >= last.Header.Revision), "true true")
+	assertEqual(t, "compacted", line(errors.Is(r.Err(), rpctypes.ErrCompacted), r.CompactRevision >= last.Header.Revision), "true true")
 }
 
 func TestWatchProgress(t *testing.T) {
@@ -255,7 +255,7 @@ func TestWatchProgress(t *testing.T) {
 	collect(t, w, 1)
 	must(t, c.RequestProgress(ctx))
 	r := <-w
-	same(t, "progress", line(r.IsProgressNotify(), r.Header.Revision >= put.Header.Revision), "true true")
+	assertEqual(t, "progress", line(r.IsProgressNotify(), r.Header.Revision >= put.Header.Revision), "true true")
 }
 
 func TestWatchFragments(t *testing.T) {
@@ -274,7 +274,7 @@ func TestWatchFragments(t *testing.T) {
 	write()
 	write()
 	w := c.Watch(ctx, p, v3.WithPrefix(), v3.WithRev(first), v3.WithFragment(), v3.WithPrevKV())
-	same(t, "all", len(collect(t, w, 12)), 12)
+	assertEqual(t, "all", len(collect(t, w, 12)), 12)
 }
 
 func TestManyWatchersOnOneStream(t *testing.T) {
@@ -304,30 +304,30 @@ func TestLease(t *testing.T) {
 	must(t, err)
 	left, err := c.TimeToLive(ctx, lease.ID, v3.WithAttachedKeys())
 	must(t, err)
-	same(t, "keys", line(left.GrantedTTL, string(left.Keys[0])), "60 "+p+"a")
+	assertEqual(t, "keys", line(left.GrantedTTL, string(left.Keys[0])), "60 "+p+"a")
 	once, err := c.KeepAliveOnce(ctx, lease.ID)
 	must(t, err)
-	same(t, "kept", once.TTL, 60)
+	assertEqual(t, "renewed once", once.TTL, 60)
 	kept, err := c.KeepAlive(ctx, lease.ID)
 	must(t, err)
-	same(t, "kept on", (<-kept).TTL, 60)
+	assertEqual(t, "renewed by the stream", (<-kept).TTL, 60)
 	all, err := c.Leases(ctx)
 	must(t, err)
 	found := false
 	for _, l := range all.Leases {
 		found = found || l.ID == lease.ID
 	}
-	same(t, "listed", found, true)
+	assertEqual(t, "listed", found, true)
 	_, err = c.Revoke(ctx, lease.ID)
 	must(t, err)
 	got, err := c.Get(ctx, p+"a")
 	must(t, err)
-	same(t, "gone", len(got.Kvs), 0)
+	assertEqual(t, "gone", len(got.Kvs), 0)
 	none, err := c.TimeToLive(ctx, lease.ID)
 	must(t, err)
-	same(t, "no time", none.TTL, -1)
+	assertEqual(t, "TTL of a revoked lease", none.TTL, -1)
 	_, err = c.KeepAliveOnce(ctx, lease.ID)
-	same(t, "not kept", errors.Is(err, rpctypes.ErrLeaseNotFound), true)
+	assertEqual(t, "renew a revoked lease", errors.Is(err, rpctypes.ErrLeaseNotFound), true)
 }
 
 func TestLeaseExpires(t *testing.T) {
@@ -337,7 +337,7 @@ func TestLeaseExpires(t *testing.T) {
 	put, err := c.Put(ctx, p+"a", "1", v3.WithLease(lease.ID))
 	must(t, err)
 	w := c.Watch(ctx, p+"a", v3.WithRev(put.Header.Revision+1))
-	same(t, "expired", collect(t, w, 1), []string{"DELETE:a="})
+	assertEqual(t, "expired", collect(t, w, 1), []string{"DELETE:a="})
 }
 
 func TestNamespace(t *testing.T) {
@@ -349,14 +349,14 @@ func TestNamespace(t *testing.T) {
 	must(t, err)
 	got, err := kv.Get(ctx, "a")
 	must(t, err)
-	same(t, "inside", string(got.Kvs[0].Key), "a")
+	assertEqual(t, "inside", string(got.Kvs[0].Key), "a")
 	outside, err := c.Get(ctx, p+"a")
 	must(t, err)
-	same(t, "outside", values(outside.Kvs), "1")
-	same(t, "watched", collect(t, seen, 1), []string{"PUT:a=1"})
+	assertEqual(t, "outside", values(outside.Kvs), "1")
+	assertEqual(t, "watched", collect(t, seen, 1), []string{"PUT:a=1"})
 	txn, err := kv.Txn(ctx).If(v3.Compare(v3.Value("a"), "=", "1")).Then(v3.OpDelete("a")).Commit()
 	must(t, err)
-	same(t, "txn", txn.Succeeded, true)
+	assertEqual(t, "txn", txn.Succeeded, true)
 }
 
 func TestLeasing(t *testing.T) {
@@ -372,29 +372,29 @@ func TestLeasing(t *testing.T) {
 	for range 3 {
 		got, err := one.Get(ctx, p+"a")
 		must(t, err)
-		same(t, "cached", values(got.Kvs), "1")
+		assertEqual(t, "cached", values(got.Kvs), "1")
 	}
 	_, err = other.Put(ctx, p+"a", "2")
 	must(t, err)
 	got, err := one.Get(ctx, p+"a")
 	must(t, err)
-	same(t, "after another's write", values(got.Kvs), "2")
+	assertEqual(t, "after another client's write", values(got.Kvs), "2")
 	_, err = one.Delete(ctx, p+"a")
 	must(t, err)
 	got, err = other.Get(ctx, p+"a")
 	must(t, err)
-	same(t, "after another's delete", len(got.Kvs), 0)
+	assertEqual(t, "after another client's delete", len(got.Kvs), 0)
 }
 
 func TestOrdering(t *testing.T) {
 	c, ctx, p := open(t)
-	kv := ordering.NewKV(c.KV, func(op v3.Op, resp v3.OpResponse, prevRev int64) error { return errors.New("went back") })
+	kv := ordering.NewKV(c.KV, func(op v3.Op, resp v3.OpResponse, prevRev int64) error { return errors.New("the revision decreased") })
 	_, err := kv.Do(ctx, v3.OpPut(p+"a", "1"))
 	must(t, err)
 	for range 20 {
 		got, err := kv.Get(ctx, p+"a")
 		must(t, err)
-		same(t, "value", values(got.Kvs), "1")
+		assertEqual(t, "value", values(got.Kvs), "1")
 	}
 }
 
@@ -411,11 +411,11 @@ func TestMirror(t *testing.T) {
 		count += len(r.Kvs)
 	}
 	must(t, <-errs)
-	same(t, "base", count, 5)
+	assertEqual(t, "base", count, 5)
 	updates := s.SyncUpdates(ctx)
 	_, err := c.Put(ctx, p+"x", "9")
 	must(t, err)
-	same(t, "updates", collect(t, updates, 1), []string{"PUT:x=9"})
+	assertEqual(t, "updates", collect(t, updates, 1), []string{"PUT:x=9"})
 }
 
 func TestKubernetes(t *testing.T) {
@@ -424,41 +424,41 @@ func TestKubernetes(t *testing.T) {
 	k.Kubernetes = k
 	put, err := k.OptimisticPut(ctx, p+"a", []byte("1"), 0, kubernetes.PutOptions{})
 	must(t, err)
-	same(t, "created", put.Succeeded, true)
+	assertEqual(t, "created", put.Succeeded, true)
 	again, err := k.OptimisticPut(ctx, p+"a", []byte("2"), 0, kubernetes.PutOptions{GetOnFailure: true})
 	must(t, err)
-	same(t, "refused", line(again.Succeeded, string(again.KV.Value)), "false 1")
+	assertEqual(t, "refused", line(again.Succeeded, string(again.KV.Value)), "false 1")
 	list, err := k.List(ctx, p, kubernetes.ListOptions{Limit: 10})
 	must(t, err)
-	same(t, "listed", list.Count, 1)
+	assertEqual(t, "listed", list.Count, 1)
 	count, err := k.Count(ctx, p, kubernetes.CountOptions{})
 	must(t, err)
-	same(t, "counted", count, 1)
+	assertEqual(t, "counted", count, 1)
 	gone, err := k.OptimisticDelete(ctx, p+"a", again.KV.ModRevision, kubernetes.DeleteOptions{})
 	must(t, err)
-	same(t, "deleted", gone.Succeeded, true)
+	assertEqual(t, "deleted", gone.Succeeded, true)
 }
 
 func TestClusterAndMaintenance(t *testing.T) {
 	c, ctx, _ := open(t)
 	members, err := c.MemberList(ctx)
 	must(t, err)
-	same(t, "members", len(members.Members) >= 1, true)
+	assertEqual(t, "members", len(members.Members) >= 1, true)
 	must(t, c.Sync(ctx))
 	status, err := c.Status(ctx, addresses()[0])
 	must(t, err)
-	same(t, "status", line(status.Leader != 0, status.DbSize > 0, strings.HasPrefix(status.Version, "3.")), "true true true")
+	assertEqual(t, "status", line(status.Leader != 0, status.DbSize > 0, strings.HasPrefix(status.Version, "3.")), "true true true")
 	alarms, err := c.AlarmList(ctx)
 	must(t, err)
-	same(t, "alarms", len(alarms.Alarms), 0)
+	assertEqual(t, "alarms", len(alarms.Alarms), 0)
 	_, err = c.Defragment(ctx, addresses()[0])
 	must(t, err)
 	hash, err := c.HashKV(ctx, addresses()[0], 0)
 	must(t, err)
-	same(t, "hash", hash.Hash != 0, true)
+	assertEqual(t, "hash", hash.Hash != 0, true)
 	auth, err := c.AuthStatus(ctx)
 	must(t, err)
-	same(t, "auth", auth.Enabled, false)
+	assertEqual(t, "auth", auth.Enabled, false)
 }
 
 func TestRequireLeader(t *testing.T) {
@@ -466,5 +466,5 @@ func TestRequireLeader(t *testing.T) {
 	_, err := c.Put(v3.WithRequireLeader(ctx), p+"a", "1")
 	must(t, err)
 	w := c.Watch(v3.WithRequireLeader(ctx), p+"a", v3.WithCreatedNotify())
-	same(t, "created", (<-w).Created, true)
+	assertEqual(t, "created", (<-w).Created, true)
 }

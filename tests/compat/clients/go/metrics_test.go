@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// What etcd's own alerts and dashboard (contrib/mixin) look at, and whether a server that works has counted something there.
-var watched = map[string]bool{
+// The metrics that etcd's alerts and dashboard (contrib/mixin) use, and whether each must be non-zero on a healthy server.
+var serverMetrics = map[string]bool{
 	"etcd_server_has_leader":                        true,
 	"etcd_server_leader_changes_seen_total":         true,
 	"etcd_server_proposals_failed_total":            false,
@@ -28,8 +28,8 @@ var watched = map[string]bool{
 	"process_resident_memory_bytes":                 true,
 }
 
-// And of the other members, where there are some.
-var ofPeers = map[string]bool{
+// The additional metrics of a cluster with several members.
+var peerMetrics = map[string]bool{
 	"etcd_network_peer_sent_bytes_total":        true,
 	"etcd_network_peer_received_bytes_total":    true,
 	"etcd_network_peer_sent_failures_total":     false,
@@ -38,21 +38,21 @@ var ofPeers = map[string]bool{
 
 func scrape(t *testing.T) map[string]*dto.MetricFamily {
 	t.Helper()
-	answer, err := http.Get("http://" + addresses()[0] + "/metrics")
+	response, err := http.Get("http://" + addresses()[0] + "/metrics")
 	must(t, err)
-	defer answer.Body.Close()
-	if kind := answer.Header.Get("Content-Type"); !strings.HasPrefix(kind, "text/plain; version=0.0.4") {
-		t.Fatalf("the page is %s", kind)
+	defer response.Body.Close()
+	if kind := response.Header.Get("Content-Type"); !strings.HasPrefix(kind, "text/plain; version=0.0.4") {
+		t.Fatalf("unexpected content type %s", kind)
 	}
 	parser := expfmt.NewTextParser(model.UTF8Validation)
-	page, err := parser.TextToMetricFamilies(answer.Body)
+	page, err := parser.TextToMetricFamilies(response.Body)
 	must(t, err)
 	return page
 }
 
 func total(family *dto.MetricFamily) (sum float64) {
-	for _, one := range family.GetMetric() {
-		sum += one.GetCounter().GetValue() + one.GetGauge().GetValue() + one.GetUntyped().GetValue() + float64(one.GetHistogram().GetSampleCount())
+	for _, metric := range family.GetMetric() {
+		sum += metric.GetCounter().GetValue() + metric.GetGauge().GetValue() + metric.GetUntyped().GetValue() + float64(metric.GetHistogram().GetSampleCount())
 	}
 	return sum
 }
@@ -62,20 +62,20 @@ func TestMetricsOfAlertsAndDashboards(t *testing.T) {
 	members, err := c.MemberList(ctx)
 	must(t, err)
 	wanted := map[string]bool{}
-	for name, moves := range watched {
-		wanted[name] = moves
+	for name, nonZero := range serverMetrics {
+		wanted[name] = nonZero
 	}
 	if len(members.Members) > 1 {
-		for name, moves := range ofPeers {
-			wanted[name] = moves
+		for name, nonZero := range peerMetrics {
+			wanted[name] = nonZero
 		}
 	}
 	for deadline := time.Now().Add(time.Minute); ; {
 		_, err := c.Put(ctx, prefix, "v")
 		must(t, err)
 		page, missing := scrape(t), []string{}
-		for name, moves := range wanted {
-			if family := page[name]; family == nil || family.GetType() == dto.MetricType_UNTYPED || moves && total(family) == 0 {
+		for name, nonZero := range wanted {
+			if family := page[name]; family == nil || family.GetType() == dto.MetricType_UNTYPED || nonZero && total(family) == 0 {
 				missing = append(missing, name)
 			}
 		}
@@ -83,7 +83,7 @@ func TestMetricsOfAlertsAndDashboards(t *testing.T) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not there, or never moved: %v", missing)
+			t.Fatalf("metrics are missing or zero: %v", missing)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}

@@ -1,5 +1,5 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
-  <!-- What Suite.java needs; `run` has Maven put it into one folder. -->
+  <!-- The dependencies of Suite.java. run.sh copies them into one directory with Maven. -->
   <modelVersion>4.0.0</modelVersion>
   <groupId>concur.ci</groupId>
   <artifactId>clients</artifactId>

@@ -1,4 +1,4 @@
-// The npm package etcd3 against the endpoint that is given. Prints a line a test: "passed NAME" or "failed NAME", and why.
+// Tests the npm package etcd3 against the given endpoint. Prints one line per test: "passed NAME", or "failed NAME" followed by the error.
 "use strict";
 const assert = require("assert");
 const { Etcd3 } = require("etcd3");
@@ -55,17 +55,17 @@ const tests = {
     assert.strictEqual(await election.leader(), "me");
     await campaign.resign();
   },
-  async maintenance(_, whole) {
-    assert.match((await whole.maintenance.status()).version, /^3\./);
-    assert.ok((await whole.cluster.memberList({})).members.length > 0);
+  async maintenance(_, rootClient) {
+    assert.match((await rootClient.maintenance.status()).version, /^3\./);
+    assert.ok((await rootClient.cluster.memberList({})).members.length > 0);
   },
 };
 
 async function run(name) {
   const client = new Etcd3({ hosts: `http://${process.argv[2]}` });
-  const late = new Promise((_, reject) => setTimeout(reject, 60000, new Error("it takes too long")).unref());
+  const timeout = new Promise((_, reject) => setTimeout(reject, 60000, new Error("timed out")).unref());
   try {
-    await Promise.race([tests[name](client.namespace(`node-${name}/`), client), late]);
+    await Promise.race([tests[name](client.namespace(`node-${name}/`), client), timeout]);
     console.log(`passed ${name}`);
   } catch (error) {
     console.log(`failed ${name}\n  Error: ${error.stack}`);

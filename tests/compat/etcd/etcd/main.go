@@ -1,4 +1,4 @@
-// The real etcd, as its own main function starts it.
+// The upstream etcd server, used as the reference.
 package main
 
 import (

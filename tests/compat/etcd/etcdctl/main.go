@@ -1,4 +1,4 @@
-// etcdctl as etcd's release has it.
+// The upstream etcdctl.
 package main
 
 import "go.etcd.io/etcd/etcdctl/v3/ctlv3"

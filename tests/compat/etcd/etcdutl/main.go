@@ -1,4 +1,4 @@
-// etcd's offline tool, as its own main function starts it.
+// The upstream etcdutl, with the subcommands that the tests need.
 package main
 
 import (
