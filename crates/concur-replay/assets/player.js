@@ -4,17 +4,17 @@
 "use strict";
 
 const { settings, strings, rows } = JSON.parse(document.getElementById("run").textContent);
-const several = settings.panels.length > 1;
-const LOG_ROWS = several ? 4 : 8;
+const hasMultiplePanels = settings.panels.length > 1;
+const LOG_ROWS = hasMultiplePanels ? 4 : 8;
 const FLIGHTS_LISTED = 24;
 const MESSAGES_DRAWN = 300;
-// With more messages in view, those that have arrived are drawn faintly and without labels.
+// With more messages in view, delivered messages are drawn faintly and without labels.
 const CROWDED_MESSAGES = 40;
 const COLORS = 8;
 // How long the diagram takes to scroll by its own height at normal speed.
 const SPAN_PLAY_MS = 4000;
 
-// ---- Decoding; src/encode.rs describes the rows.
+// ---- Decoding; src/encoding.rs describes the rows.
 
 const DECODERS = [
   (from, to, kind, detail, delay) => ({ type: "sent", from, to, kind: strings[kind], detail: strings[detail], delay, lost: delay < 0 }),
@@ -101,7 +101,7 @@ const typicalDelay = Math.max(delays[Math.floor(delays.length * 0.6)] ?? 0, 100)
 // The diagram's height in microseconds.
 const span = typicalDelay * 5;
 
-// Kinds get their colors in order of first use.
+// Message kinds get their colors in order of first use.
 const colors = new Map();
 for (const { kind } of [...messages.filter(({ index }) => index > first), ...messages]) {
   if (!colors.has(kind)) colors.set(kind, `var(--kind-${colors.size % COLORS})`);
@@ -110,8 +110,8 @@ for (const { kind } of [...messages.filter(({ index }) => index > first), ...mes
 // Highlights are a lesson's captions, or else a run's faults, new leaders and violation.
 function findHighlights() {
   const captions = panels.flatMap((panel) => panel.captions);
-  const leads = (state, place, states) => state.role === "leader" && states[place - 1]?.role !== "leader";
-  const leaders = panels.flatMap((panel) => panel.replicas.flatMap((replica) => replica.state.filter(leads)));
+  const becomesLeader = (state, i, states) => state.role === "leader" && states[i - 1]?.role !== "leader";
+  const leaders = panels.flatMap((panel) => panel.replicas.flatMap((replica) => replica.state.filter(becomesLeader)));
   const faults = events.filter((event) => ["machine", "partition", "faults"].includes(event.type));
   const indexes = (captions.length ? captions : [...leaders, ...faults]).map(({ index }) => index);
   if (settings.violated) indexes.push(indexOf(settings.opening));
@@ -168,13 +168,13 @@ function element(tag, className, text) {
 // ---- Replicas and their logs
 
 function appliedCount({ lanes }) {
-  return lanes.flatMap((bounds) => bounds.map((bound, place) => (place % 2 ? -bound : bound))).reduce((sum, bound) => sum + bound, 0);
+  return lanes.flatMap((bounds) => bounds.map((bound, position) => (position % 2 ? -bound : bound))).reduce((sum, bound) => sum + bound, 0);
 }
 
 function hasApplied(state, { epoch, lane, number }) {
   if (state.epoch !== epoch) return state.epoch > epoch;
   const [below = 0, ...ranges] = state.lanes[lane] ?? [];
-  return number < below || ranges.some((start, place) => place % 2 === 0 && start <= number && number < ranges[place + 1]);
+  return number < below || ranges.some((start, position) => position % 2 === 0 && start <= number && number < ranges[position + 1]);
 }
 
 function drawLog(panel, replica, state, entries, index) {
@@ -201,7 +201,7 @@ function drawLog(panel, replica, state, entries, index) {
 function drawReplicas(panel, index) {
   const entries = recent(panel.entries, index, LOG_ROWS).sort((a, b) => a.epoch - b.epoch || a.number - b.number || a.lane - b.lane);
   // The title names the strategy, unless there are several groups or epochs.
-  const namesStrategy = (several && !panel.captions.length) || panel.replicas.some((replica) => replica.state.at(-1)?.epoch > 0);
+  const showsStrategy = (hasMultiplePanels && !panel.captions.length) || panel.replicas.some((replica) => replica.state.at(-1)?.epoch > 0);
   panel.cards.replaceChildren(...panel.replicas.map((replica, node) => {
     const status = latest(replica.machine, index)?.status ?? "unused";
     const state = status === "unused" ? undefined : latest(replica.state, index);
@@ -210,7 +210,7 @@ function drawReplicas(panel, index) {
     if (!state) return card;
     card.classList.toggle("leader", status === "up" && ["leader", "coordinator"].includes(state.role));
     card.append(element("p", "", `ballot ${state.ballot}`));
-    if (namesStrategy) card.append(element("p", "", state.strategy), element("p", "", `epoch ${state.epoch}`));
+    if (showsStrategy) card.append(element("p", "", state.strategy), element("p", "", `epoch ${state.epoch}`));
     if (panel.hasLeaders) card.append(element("p", "", state.leader < 0 ? "no leader" : `leader r${state.leader}`));
     card.append(element("p", "", `${count(appliedCount(state))} applied`), drawLog(panel, replica, state, entries, index));
     const applied = recent(replica.applied, index, 2).map((event) => event.value);
@@ -224,16 +224,16 @@ function drawReplicas(panel, index) {
 /** The messages that were sent by `index` and had not arrived before `since`, newest first. */
 function messagesSince(panel, index, since) {
   const found = [];
-  for (let place = countUpTo(panel.sent, "index", index) - 1; place >= 0 && panel.sent[place].horizon >= since; place--) {
-    const message = panel.sent[place];
+  for (let position = countUpTo(panel.sent, "index", index) - 1; position >= 0 && panel.sent[position].horizon >= since; position--) {
+    const message = panel.sent[position];
     if ((message.lost ? message.time : (message.arrival?.time ?? Infinity)) >= since) found.push(message);
   }
   return found;
 }
 
 const isInFlight = (message, index) => !message.lost && !(message.arrival?.index <= index);
-const ruler = document.createElement("canvas").getContext("2d");
-ruler.font = "11px system-ui, sans-serif";
+const textMeasurer = document.createElement("canvas").getContext("2d");
+textMeasurer.font = "11px system-ui, sans-serif";
 
 /** Collects shapes and labels. A label is left out if all of its positions are taken; the lists beside the diagram are complete. */
 class Diagram {
@@ -259,7 +259,7 @@ class Diagram {
   }
 
   label(text, [x, y], className, color) {
-    const width = ruler.measureText(text).width + 4;
+    const width = textMeasurer.measureText(text).width + 4;
     for (const [left, top] of [[x + 6, y - 15], [x - 6 - width, y - 15], [x + 6, y + 2], [x - 6 - width, y + 2]]) {
       const box = { left, top, right: left + width, bottom: top + 14 };
       const overlaps = (other) => box.left < other.right && other.left < box.right && box.top < other.bottom && other.top < box.bottom;
@@ -272,14 +272,14 @@ class Diagram {
 }
 
 function drawDiagram(panel, index, time) {
-  const [width, height, top] = [panel.stage.clientWidth, several ? 220 : 340, 20];
+  const [width, height, top] = [panel.stage.clientWidth, hasMultiplePanels ? 220 : 340, 20];
   const since = time - span * 0.8;
   const x = (node) => (width * (node + 0.5)) / panel.replicas.length;
   const y = (moment) => top + ((height - top) * (moment - since)) / span;
   const diagram = new Diagram(width, height);
   // Calls `draw` with the visible extent of each event of a list, which lasts until the next one.
-  const periods = (list, draw) => recent(list, index, 64).forEach((event, place, shown) => {
-    const end = shown[place + 1]?.time ?? time;
+  const periods = (list, draw) => recent(list, index, 64).forEach((event, position, shown) => {
+    const end = shown[position + 1]?.time ?? time;
     if (end >= since) draw(event, y(Math.max(event.time, since)), y(end) + 2);
   });
   periods(panel.partition, ({ links }, from, to) => links.length && diagram.shape("rect", { x: 0, y: from, width, height: to - from, class: "partition" }));
@@ -297,7 +297,7 @@ function drawDiagram(panel, index, time) {
   const isCrowded = visible.length > CROWDED_MESSAGES;
   for (const message of visible) {
     const color = colors.get(message.kind);
-    // A lost message fades out on its way. One that waits for a paused or restarting receiver arrives later than planned.
+    // A lost message ends partway. A message that waits for a paused or restarting receiver arrives later than planned.
     const planned = message.lost ? message.time + typicalDelay : Math.max(time, message.time + message.delay);
     const arrives = Math.max(message.arrival?.time ?? planned, message.time + 1);
     const at = (moment) => [x(message.from) + ((x(message.to) - x(message.from)) * (moment - message.time)) / (arrives - message.time), y(moment)];
@@ -327,7 +327,7 @@ function mountPanel(panel) {
   const section = element("section", "panel");
   if (panel.title) section.append(element("h2", "", panel.title));
   if (panel.captions.length) section.append((panel.caption = element("p", "caption")));
-  panel.caption?.setAttribute("aria-live", several ? "off" : "polite");
+  panel.caption?.setAttribute("aria-live", hasMultiplePanels ? "off" : "polite");
   panel.svg = document.createElementNS("http://www.w3.org/2000/svg", "svg");
   panel.svg.setAttribute("role", "img");
   panel.svg.setAttribute("aria-label", "Messages between the replicas over time");
@@ -335,7 +335,7 @@ function mountPanel(panel) {
   panel.stage.append((panel.conditions = element("p", "conditions")), panel.svg, (panel.cards = element("div", "replicas")));
   const lists = element("div", "lists");
   lists.append(element("h3", "", "Messages in flight"), (panel.flights = element("ul", "flights")));
-  if (!several || !panel.caption) lists.append(element("h3", "", "Latest steps"), (panel.steps = element("ul", "events")));
+  if (!hasMultiplePanels || !panel.caption) lists.append(element("h3", "", "Latest steps"), (panel.steps = element("ul", "events")));
   section.append(panel.stage, lists);
   return section;
 }
@@ -355,7 +355,7 @@ function drawPanel(panel, index, time) {
   }));
   if (flying.length > FLIGHTS_LISTED) panel.flights.append(element("li", "", `and ${count(flying.length - FLIGHTS_LISTED)} more`));
   if (!flying.length) panel.flights.append(element("li", "", "none"));
-  const steps = recent(panel.events, index, several ? 4 : 10).reverse();
+  const steps = recent(panel.events, index, hasMultiplePanels ? 4 : 10).reverse();
   panel.steps?.replaceChildren(...steps.map((event) => element("li", "", `${clock(event.time)} · ${describe(panel, event)}`)));
   // The runs of a comparison end at different times; a finished one keeps its last picture.
   drawDiagram(panel, index, panel.caption ? Math.min(time, panel.events.at(-1).time) : time);
@@ -365,7 +365,7 @@ function drawPanel(panel, index, time) {
 
 const control = (id) => document.getElementById(id);
 const player = { index: first, time: 0, frame: null };
-const transcript = several ? [] : panels[0].captions;
+const transcript = hasMultiplePanels ? [] : panels[0].captions;
 
 function draw() {
   const { index, time } = player;
@@ -389,12 +389,12 @@ function show(index) {
   draw();
 }
 
-// Browsers limit how often a page may change its address, so playing and dragging name the moment only when they stop.
-const nameMoment = () => history.replaceState(null, "", `#step=${stepOf(player.index)}`);
+// Browsers rate-limit URL changes, so playback and dragging update the fragment only when they stop.
+const updateFragment = () => history.replaceState(null, "", `#step=${stepOf(player.index)}`);
 
 function goTo(index) {
   show(index);
-  nameMoment();
+  updateFragment();
 }
 
 function togglePlay() {
@@ -406,7 +406,7 @@ function togglePlay() {
     const elapsed = Math.min(Math.max(now - before, 0), 100);
     before = now;
     player.time += (elapsed / SPAN_PLAY_MS) * span * Number(control("speed").value);
-    // Skips silences, in which the diagram would be empty.
+    // Skips idle periods, in which the diagram would be empty.
     if (player.time - timeOf(player.index) > span / 2) player.time = Math.max(player.time, timeOf(player.index + 1) - span / 8);
     player.index = Math.max(player.index, indexAt(player.time));
     if (player.index === last) return goTo(last);
@@ -434,7 +434,7 @@ function openFragment() {
   show(indexOf(step === undefined ? settings.opening : Number(step)));
 }
 
-control("panels").classList.toggle("several", several);
+control("panels").classList.toggle("several", hasMultiplePanels);
 control("panels").style.setProperty("--panel-width", panels[0].replicas.length > 3 ? "540px" : "330px");
 control("panels").append(...panels.map(mountPanel));
 for (const caption of transcript) {
@@ -448,7 +448,7 @@ for (const [id, action] of Object.entries(ACTIONS)) control(id).addEventListener
 control("violation").hidden = !settings.violated;
 Object.assign(control("slider"), { min: stepOf(first), max: stepOf(last) });
 control("slider").addEventListener("input", (event) => show(indexOf(Number(event.target.value))));
-control("slider").addEventListener("change", nameMoment);
+control("slider").addEventListener("change", updateFragment);
 document.addEventListener("keydown", (event) => {
   const action = KEYS[event.key] ?? KEYS[event.key.toLowerCase()];
   // A focused control keeps the keys that operate it.
