@@ -23,6 +23,9 @@ PORTS, BLOCK_LEN = range(23_000, 32_000), 20
 
 def _bind(kind: socket.SocketKind, port: int) -> socket.socket | None:
     bound = socket.socket(type=kind)
+    if kind == socket.SOCK_STREAM:
+        # A probe that a forked child still holds must not block the port. The UDP locks must stay exclusive.
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
         bound.bind(("127.0.0.1", port))
     except OSError:
