@@ -141,7 +141,7 @@ async fn cli_changes_membership_and_strategy() {
     cli.run_until_exit_code(0, &["member", "add", "n4", "127.0.0.1:1", "--observer"]);
     assert!(members().contains("\"observer\""), "{}", members());
     assert_rejected(1, "has not connected yet", &["member", "promote", "n4"]);
-    assert_rejected(1, "is n4's", &["member", "add", "n5", "127.0.0.1:1", "--observer"]);
+    assert_rejected(1, "is already used by n4", &["member", "add", "n5", "127.0.0.1:1", "--observer"]);
     cli.run_until_exit_code(0, &["member", "move", "n4", "127.0.0.1:2"]);
     cli.run_until_exit_code(0, &["member", "remove", "n4"]);
     assert_rejected(3, "there is no member n4", &["member", "remove", "n4"]);

@@ -107,5 +107,5 @@ fn invalid_handshakes_close_the_connection() {
     assert_eq!(response(&[1, 1, 0, 0, 0, 255]), "", "a malformed hello");
     assert_eq!(response(&[1, 9, 0, 0, 0]), "", "an incomplete hello");
     assert_eq!(response(&[3, 0, 0, 0, 0]), "", "an envelope before the hello");
-    assert!(response(&[1, 2, 0, 0, 0, 8, 7]).contains("belongs to another cluster than n0"));
+    assert!(response(&[1, 2, 0, 0, 0, 8, 7]).contains("belongs to a different cluster from n0"));
 }

@@ -41,7 +41,7 @@ impl Page {
     /// ```
     /// use concur_viz::{Page, Row, Tail};
     ///
-    /// let tail = Tail { rows: vec![Row::new("epaxos", [72.0, 104.0, 184.0])], ..Tail::default() };
+    /// let tail = TailLatency { rows: vec![Row::new("epaxos", [72.0, 104.0, 184.0])], ..TailLatency::default() };
     /// let page = Page { verdict: "Run epaxos on 5 replicas.".into(), sections: vec![tail.into()], ..Page::default() };
     /// assert!(page.html().contains("How slow are the slowest operations?"));
     /// ```

@@ -81,7 +81,7 @@ fn unapplied_wal_entries_require_accept_loss() {
     let dir = TempDir::new("import-etcd-killed");
     let etcd = copy_fixture(&dir, "killed");
     let new = dir.join("new");
-    assert_rejected(import_command(&[&etcd], &new, &[]), 3, "1 entries that etcd may have acknowledged are not in it");
+    assert_rejected(import_command(&[&etcd], &new, &[]), 3, "1 entries that etcd may have acknowledged are not applied");
     assert!(!new.exists());
     assert_eq!(run_import(&[&etcd], &["--accept-loss"]), (etcd.clone(), 3, 1));
     // The same log as if its last entry had never been written, padded with the zeros that etcd preallocates.
@@ -132,11 +132,11 @@ fn import_compares_a_majority_and_picks_the_most_recent() {
     assert_eq!((revision, lost), (3, 0));
     assert_eq!(run_import(&[&e1, &e3], &[]), (e1.clone(), 3, 0));
     let new = dir.join("new");
-    assert_rejected(import_command(&[&e3], &new, &[]), 3, "1 of 3 voting members' directories are here");
+    assert_rejected(import_command(&[&e3], &new, &[]), 3, "1 of 3 voting members' directories were given");
     // This member stopped before the last write.
     assert_eq!(run_import(&[&e3], &["--accept-loss"]), (e3.clone(), 2, 0));
     assert_rejected(import_command(&[&e1, &killed], &new, &["--accept-loss"]), 3, "belong to different clusters");
-    assert_rejected(import_command(&[&e1, &e1], &new, &["--accept-loss"]), 3, "are of one member (e1)");
+    assert_rejected(import_command(&[&e1, &e1], &new, &["--accept-loss"]), 3, "belong to the same member (e1)");
     assert_rejected(import_command(&[&dir], &new, &[]), 3, "is not an etcd data directory");
     assert!(!new.exists());
 }
