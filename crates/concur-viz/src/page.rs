@@ -39,7 +39,7 @@ impl Page {
     /// Renders the page as a self-contained HTML document.
     ///
     /// ```
-    /// use concur_viz::{Page, Row, Tail};
+    /// use concur_viz::{Page, Row, TailLatency};
     ///
     /// let tail = TailLatency { rows: vec![Row::new("epaxos", [72.0, 104.0, 184.0])], ..TailLatency::default() };
     /// let page = Page { verdict: "Run epaxos on 5 replicas.".into(), sections: vec![tail.into()], ..Page::default() };
