@@ -9,6 +9,15 @@ const VARIABLE: &str = "CONCUR_LOG";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Dependencies that also log. A bare target name enables all of that target's levels.
 const LIBRARIES: [&str; 8] = ["h2", "hyper", "hyper_util", "mio", "rustls", "tokio", "tonic", "tower"];
+/// The parts of the target `concur_server`, and their crates.
+const SERVER_PARTS: [(&str, &str); 6] = [
+    ("node", "concur_node"),
+    ("serve", "concur_http"),
+    ("watch", "concur_kv_service"),
+    ("etcd", "concur_kv_grpc"),
+    ("etcd", "concur_etcd_api"),
+    ("native", "concur_native_api"),
+];
 
 /// Rejects a filter that is almost certainly a mistake.
 pub(crate) fn check() -> Outcome {
@@ -25,7 +34,20 @@ pub(crate) fn filter() -> EnvFilter {
     let requested = std::env::var(VARIABLE).ok().filter(|filter| !filter.trim().is_empty()).unwrap_or_else(|| "info".into());
     let libraries = LIBRARIES.map(|library| format!(",{library}=info")).concat();
     let is_verbose = ["debug", "trace"].contains(&requested.trim().to_lowercase().as_str());
-    EnvFilter::new(if is_verbose { format!("debug{libraries}") } else { requested })
+    EnvFilter::new(if is_verbose { format!("debug{libraries}") } else { expand_server_targets(&requested) })
+}
+
+/// Extends each directive for `concur_server`, or for one of its parts, to the crates that implement it.
+fn expand_server_targets(filter: &str) -> String {
+    let mut directives = Vec::new();
+    for directive in filter.split(',') {
+        let (target, level) = directive.trim().split_at(directive.trim().find(['=', '[']).unwrap_or(directive.trim().len()));
+        let is_selected = |part: &str| target == "concur_server" || target.strip_prefix("concur_server::") == Some(part);
+        directives.extend(SERVER_PARTS.iter().filter(|(part, _)| is_selected(part)).map(|(_, name)| format!("{name}{level}")));
+    }
+    // Of two directives with the same target the later wins, so the user's own come last.
+    directives.push(filter.to_owned());
+    directives.join(",")
 }
 
 /// Returns the problem with a filter, if any.
@@ -45,6 +67,14 @@ fn filter_error(filter: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn server_target_selects_the_crates_of_the_server() {
+        let filter = expand_server_targets("warn,concur_server=debug,concur_http=info");
+        assert!(SERVER_PARTS.iter().all(|(_, name)| filter.contains(&format!("{name}=debug,"))) && filter.ends_with("concur_http=info"));
+        assert_eq!(expand_server_targets("info,concur_server::node"), "concur_node,info,concur_server::node");
+        assert_eq!(expand_server_targets("concur_store=debug"), "concur_store=debug");
+    }
 
     #[test]
     fn filters_that_silence_everything_are_rejected() {

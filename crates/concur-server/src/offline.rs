@@ -8,22 +8,22 @@
 
 mod etcd;
 mod force_new_cluster;
-mod import;
+
 mod snapshot;
 mod staging;
 
-pub use crate::etcd::storage_format::{
+pub use concur_etcd_api::storage_format::{
     DirectoryError as EtcdDirectoryError, FileError, FileOptions, LogError as EtcdLogError, Summary as EtcdSummary,
 };
-pub use crate::node::{EtcdDirectory, reject_etcd_directory};
+pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
+pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_as_sole_member};
-pub use import::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use snapshot::{RestoredNamespace, SnapshotInfo, Summary, inspect_file, inspect_snapshot, restore};
 
-use crate::node::files::stored_namespaces;
-use crate::node::join::{JoinRecord, added_namespaces};
-use crate::node::{NodeError, group_id};
 use concur_core::GroupId;
+use concur_node::files::stored_namespaces;
+use concur_node::join::{JoinRecord, added_namespaces};
+use concur_node::{NodeError, group_id};
 use concur_store::dir::{DataDir, DirError};
 use concur_store::engine::EngineError;
 use concur_store::snapshot::SnapshotError;

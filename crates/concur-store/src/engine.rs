@@ -29,7 +29,7 @@ use concur_core::{EncodedEntries, GroupId};
 use thiserror::Error;
 
 pub use self::memory::MemoryEngine;
-pub use self::redb::{ENGINE_FORMAT_VERSION, RedbEngine, RedbStoredState};
+pub use self::redb::{ENGINE_FORMAT_VERSION, RedbEngine, RedbStoredState, StoredStates};
 pub use self::thread::{EngineCommand, EngineEvent, EngineOptions, EngineThread, SubmitError};
 
 /// Keys and their new values; `None` removes the key. If a key occurs twice, the later entry wins.

@@ -1,7 +1,8 @@
 //! Builds a node's TLS listeners and dialer from the files that [`Security`] names.
 
 use crate::Security;
-use concur_server::node::{Listeners, NodeError};
+use concur_http::Listeners;
+use concur_node::NodeError;
 use concur_tls::{Dialer, ServerTls, TlsError, TlsOptions, host_port, is_tls, self_signed, unix_path};
 use std::path::Path;
 use std::sync::Arc;
@@ -61,11 +62,11 @@ impl Security {
 
 impl NodeTls {
     pub(crate) fn bind_clients(&self, addresses: &[String]) -> Result<Listeners, NodeError> {
-        Listeners::bind(addresses.iter().map(String::as_str), self.client.as_ref())
+        Ok(Listeners::bind(addresses.iter().map(String::as_str), self.client.as_ref())?)
     }
 
     pub(crate) fn bind_peers(&self, addresses: &[String]) -> Result<Listeners, NodeError> {
-        Listeners::bind(addresses.iter().map(String::as_str), self.peer.as_ref())
+        Ok(Listeners::bind(addresses.iter().map(String::as_str), self.peer.as_ref())?)
     }
 }
 

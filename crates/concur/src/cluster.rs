@@ -1,17 +1,20 @@
 //! In-process members. Each runs on its own thread with its own runtime.
 
-use crate::RunError;
+use crate::{RunError, System};
 use concur_core::{Freshness, StateMachine};
-use concur_server::handle::Handle;
-use concur_server::handle::store::StoreHandle;
 #[cfg(feature = "serve")]
-use concur_server::node::Listeners;
-use concur_server::node::{Node, NodeError, NodeOptions, PeerTransport};
+use concur_http::Listeners;
+use concur_kv_service::StoreHandle;
+use concur_node::handle::Handle;
+use concur_node::{GroupOptions, Groups, Kinds, Node, PeerTransport};
+
+use concur_server::NodeOptions;
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
 #[cfg(feature = "serve")]
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use tokio::sync::{oneshot, watch};
@@ -28,30 +31,40 @@ pub struct Cluster<M> {
 #[derive(Debug)]
 pub struct RunningMember<M> {
     name: String,
-    node: NodeHandles<M>,
+    node: NodeHandles,
+    machine: PhantomData<fn() -> M>,
     /// The default read level of each namespace.
     pub(crate) reads: BTreeMap<String, Freshness>,
     stop: watch::Sender<bool>,
     thread: Option<JoinHandle<Result<(), RunError>>>,
 }
 
-/// Opens a node. Called on the node's thread.
-pub(crate) type OpenNode<M> = dyn Fn(NodeOptions, PeerTransport) -> Result<Node<M>, NodeError> + Send + Sync;
+/// The state machines of a member's namespaces.
+#[derive(Clone)]
+pub(crate) enum Machines {
+    Stores { quota_bytes: u64 },
+    Custom(Kinds),
+}
+
+impl Machines {
+    /// State machines that `factory` creates from the name of their namespace.
+    pub(crate) fn custom<M: StateMachine>(factory: impl Fn(&str) -> M + Send + Sync + 'static) -> Self {
+        Self::Custom(Kinds::new("custom", move |group: &GroupOptions| factory(&group.name)))
+    }
+}
 
 /// A member's name, peer transport and client listeners.
 pub(crate) struct MemberTransport {
     pub(crate) name: String,
-    pub(crate) wires: PeerTransport,
+    pub(crate) transport: PeerTransport,
     #[cfg(feature = "serve")]
     pub(crate) clients: Option<Listeners>,
 }
 
 /// The handles that a node's thread sends back once the node is open.
 #[derive(Debug)]
-struct NodeHandles<M> {
-    handles: Vec<(String, Handle<M>)>,
-    /// The handles for creating watches, for namespaces that are key-value stores.
-    stores: Vec<(String, StoreHandle)>,
+struct NodeHandles {
+    groups: Groups,
     #[cfg(feature = "serve")]
     clients: Vec<SocketAddr>,
     ready: watch::Receiver<bool>,
@@ -59,35 +72,32 @@ struct NodeHandles<M> {
 
 /// Spawns a thread, and opens and runs a node on it.
 pub(crate) async fn start_member<M: StateMachine>(
+    system: &System,
     member: MemberTransport,
     options: NodeOptions,
-    reads: BTreeMap<String, Freshness>,
-    open: Arc<OpenNode<M>>,
+    machines: Machines,
 ) -> Result<RunningMember<M>, RunError> {
     let name = member.name;
     let (stop, stopped) = watch::channel(false);
     let (sender, opened) = oneshot::channel();
     let node_name = name.clone();
     #[cfg(feature = "serve")]
-    let read_levels = reads.clone();
+    let frontend = system.client_frontend(&name, &options, member.clients.unwrap_or_default())?;
+    let kinds = match machines {
+        Machines::Stores { quota_bytes } => options.store_kinds(quota_bytes),
+        Machines::Custom(kinds) => kinds,
+    };
     let run = move || {
         let node_error = |error| RunError::Node { name: node_name.clone(), error };
-        let groups: Vec<String> = options.groups.iter().map(|group| group.name.clone()).collect();
-        let node = open(options, member.wires).map_err(node_error)?;
+        let node = Node::open(options.node_config(), kinds, member.transport).map_err(node_error)?;
         #[cfg(feature = "serve")]
-        let node = match member.clients {
-            Some(clients) => node.with_clients(clients).with_default_read_levels(read_levels),
-            None => node,
-        };
+        let (clients, node) = (frontend.client_listeners.addresses(), node.with_frontend(frontend));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
-        let stores = groups.iter().filter_map(|group| node.store(group).map(|store| (group.clone(), store))).collect();
-        let handles = groups.into_iter().filter_map(|group| node.handle(&group).map(|handle| (group, handle))).collect();
         let opened = NodeHandles {
-            handles,
-            stores,
+            groups: node.groups().clone(),
             #[cfg(feature = "serve")]
-            clients: node.client_addresses(),
+            clients,
             ready: node.ready(),
         };
         let _ = sender.send(opened);
@@ -96,7 +106,9 @@ pub(crate) async fn start_member<M: StateMachine>(
     let thread = std::thread::Builder::new().name(format!("concur-{name}")).spawn(run);
     let thread = thread.map_err(|source| RunError::Io { what: "cannot start a thread".into(), source })?;
     match opened.await {
-        Ok(opened) => Ok(RunningMember { name, node: opened, reads, stop, thread: Some(thread) }),
+        Ok(opened) => {
+            Ok(RunningMember { name, node: opened, machine: PhantomData, reads: system.read_levels(), stop, thread: Some(thread) })
+        }
         Err(_) => Err(match thread.join() {
             Ok(Err(error)) => error,
             _ => RunError::Io { what: format!("{name} stopped during startup"), source: std::io::ErrorKind::Other.into() },
@@ -157,7 +169,7 @@ impl<M: StateMachine> RunningMember<M> {
 
     /// Returns a handle to a namespace, if this member votes in it. The namespace `default` always exists.
     pub fn handle(&self, namespace: &str) -> Option<Handle<M>> {
-        self.node.handles.iter().find(|(name, _)| name == namespace).map(|(_, handle)| handle.clone())
+        self.node.groups.get(namespace)?.handle()
     }
 
     /// Waits until the member knows the leader of each of its namespaces, or is in contact with a quorum in leaderless ones.
@@ -195,7 +207,7 @@ impl<M: StateMachine> RunningMember<M> {
 
 impl<M> RunningMember<M> {
     pub(crate) fn store_handle(&self, namespace: &str) -> Option<StoreHandle> {
-        self.node.stores.iter().find(|(name, _)| name == namespace).map(|(_, store)| store.clone())
+        self.node.groups.get(namespace)?.service().cloned()
     }
 }
 

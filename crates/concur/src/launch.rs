@@ -4,19 +4,20 @@
 
 #[cfg(not(feature = "serve"))]
 use crate::cluster::MemberTransport;
-use crate::cluster::{Cluster, OpenNode, TempDir, start_member};
+use crate::cluster::{Cluster, Machines, TempDir, start_member};
 use crate::{Member, Namespace, Network, Order, PeerManagement, System};
 use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
 use concur_kv::{Kv, Retention};
+use concur_kv_service::watch::HubLimits;
 use concur_network::Volume;
 #[cfg(not(feature = "serve"))]
-use concur_server::node::PeerTransport;
-use concur_server::node::{GroupOptions, Node, NodeError, NodeMember, NodeOptions, group_id};
+use concur_node::PeerTransport;
+use concur_node::{GroupOptions, NodeError, NodeMember, group_id};
+use concur_server::NodeOptions;
 #[cfg(feature = "serve")]
 use concur_server::offline::OfflineError;
-use concur_server::watch::HubLimits;
 use std::path::PathBuf;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 /// The error for a system that cannot start, or a member that failed.
@@ -77,8 +78,7 @@ impl System {
     ///
     /// Returns [`RunError::Invalid`] if the system fails validation, and [`RunError::Node`] or [`RunError::Io`] if a member cannot start.
     pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
-        let quota_bytes = self.limits.quota_bytes;
-        self.start_all(Arc::new(move |options, wires| Node::open_store(options, quota_bytes, wires))).await
+        self.start_all(self.stores()).await
     }
 
     /// Runs all members in this process. `factory` receives a namespace's name and creates its state machine.
@@ -91,7 +91,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        self.start_all(Arc::new(move |options, wires| Node::open(options, wires, |group| factory(&group.name)))).await
+        self.start_all(Machines::custom(factory)).await
     }
 
     /// Returns the node options of the member `name`.
@@ -139,19 +139,23 @@ impl System {
             #[cfg(feature = "serve")]
             distances: std::collections::BTreeMap::new(),
             #[cfg(feature = "serve")]
-            http: concur_server::HttpRules::default(),
+            http: concur_http::HttpRules::default(),
             #[cfg(feature = "serve")]
-            serve: concur_server::serve::ServeLimits::default(),
+            serve: concur_http::ServeLimits::default(),
             txn_ops_max: concur_kv::TXN_OPS_MAX,
             notify_interval: HubLimits::default().notify_interval,
             #[cfg(feature = "serve")]
-            auth: concur_server::auth::AuthOptions::default(),
+            auth: concur_kv_service::auth::AuthOptions::default(),
         })
     }
 
     /// Returns the default data directory of a member.
     pub fn data_dir_of(&self, name: &str) -> PathBuf {
         if self.data_dir.as_os_str().is_empty() { PathBuf::from(format!("{name}.concur")) } else { self.data_dir.join(name) }
+    }
+
+    pub(crate) fn stores(&self) -> Machines {
+        Machines::Stores { quota_bytes: self.limits.quota_bytes }
     }
 
     fn etcd_group(&self) -> GroupId {
@@ -166,6 +170,7 @@ impl System {
         let group = |name: &str, decision_making: crate::DecisionMaking, order, quorums| GroupOptions {
             id: group_id(name),
             name: name.to_owned(),
+            kind: String::new(),
             strategy: decision_making.0,
             order: match order {
                 Order::Total => Ordering::Total,
@@ -185,10 +190,9 @@ impl System {
     }
 
     /// Starts every member.
-    async fn start_all<M: StateMachine>(&self, open: Arc<OpenNode<M>>) -> Result<Cluster<M>, RunError> {
+    async fn start_all<M: StateMachine>(&self, machines: Machines) -> Result<Cluster<M>, RunError> {
         self.validate()?;
-        #[cfg(feature = "serve")]
-        let open = self.reporting_unrestricted(open);
+
         let mut system = self.clone();
         let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(TempDir::create()?) } else { None };
         if let Some(temp_dir) = &temp_dir {
@@ -208,7 +212,7 @@ impl System {
                 dialer: dialer.clone(),
                 ..system.node_options(&member.name)?
             };
-            members.push(start_member(member, options, self.read_levels(), open.clone()).await?);
+            members.push(start_member(self, member, options, machines.clone()).await?);
         }
         Ok(Cluster { members, _temp_dir: temp_dir })
     }
@@ -220,8 +224,12 @@ impl System {
             let what = "`network` is a stream network, but this binary was built without the `serve` feature".to_owned();
             return Err(RunError::Io { what, source: std::io::ErrorKind::Unsupported.into() });
         }
-        let local = concur_server::node::InProcessTransport::default();
-        Ok(self.members.iter().map(|member| MemberTransport { name: member.name.clone(), wires: Wires::Local(local.clone()) }).collect())
+        let local = concur_node::InProcessTransport::default();
+        Ok(self
+            .members
+            .iter()
+            .map(|member| MemberTransport { name: member.name.clone(), transport: Wires::Local(local.clone()) })
+            .collect())
     }
 }
 

@@ -56,17 +56,22 @@ pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, find, registry};
+#[cfg(feature = "serve")]
+pub use concur_http::{HttpRules, ServeLimits};
 pub use concur_kv as kv;
 pub use concur_kv::{Kv, KvError, Retention};
+pub use concur_kv_service::ETCD_VERSION;
+#[cfg(feature = "serve")]
+pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Volume;
-pub use concur_server::ETCD_VERSION;
-pub use concur_server::handle::{
+pub use concur_node::NodeError;
+pub use concur_node::handle::{
     Answer, GroupStatus, Handle, Level as ReadLevel, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session, SnapshotSource,
     Stamp, TokenRefused,
 };
-pub use concur_server::node::{NodeError, NodeOptions};
+pub use concur_server::NodeOptions;
 #[cfg(feature = "serve")]
-pub use concur_server::{HttpRules, auth::AuthOptions, offline, serve::ServeLimits};
+pub use concur_server::offline;
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};
@@ -94,7 +99,7 @@ pub mod membership {
 /// Watches on a store; see [`Store::watch`].
 pub mod watch {
     pub use crate::store::{Watch, WatchError, WatchStream};
-    pub use concur_server::watch::KeyChange;
+    pub use concur_kv_service::watch::KeyChange;
 }
 
 /// Runs the README's example as a doctest.

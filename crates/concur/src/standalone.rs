@@ -1,21 +1,24 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
 use crate::certificates::NodeTls;
-use crate::cluster::{MemberTransport, OpenNode, RunningMember, start_member};
+use crate::cluster::{Machines, MemberTransport, RunningMember, start_member};
 use crate::{Network, RunError, System};
 use concur_core::StateMachine;
+use concur_http::HttpRules;
+use concur_http::Listeners;
+use concur_http::ServeLimits;
 use concur_kv::{Kv, Retention};
-use concur_server::HttpRules;
-use concur_server::auth::AuthOptions;
-use concur_server::etcd::SPLIT_TXN_OPS_MAX;
-use concur_server::node::{InProcessTransport, Listeners, Node, NodeError, NodeOptions, PeerTransport, reject_etcd_directory};
+use concur_kv_service::auth::AuthOptions;
+use concur_node::etcd_guard::reject_etcd_directory;
+use concur_node::{InProcessTransport, Node, NodeConfig, NodeError, PeerTransport};
+use concur_server::SPLIT_TXN_OPS_MAX;
 use concur_server::offline::{self, FileOptions, RestoredNamespace};
-use concur_server::serve::ServeLimits;
+use concur_server::{ClientFrontend, NodeOptions};
 use concur_tls::Dialer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 /// The options of a member that runs as a standalone process.
@@ -116,7 +119,7 @@ impl System {
         let all = [&client[..], &serve_options.listen_metrics].concat();
         let tls = self.open_tls(name, &options, &all, &peer)?;
         options.dialer = tls.dialer.clone();
-        let wires = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
+        let transport = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
         let clients = tls.bind_clients(&client).map_err(node_error)?;
         let admin_listeners = tls.bind_clients(&serve_options.listen_metrics).map_err(node_error)?;
         if serve_options.force_new_cluster {
@@ -125,13 +128,10 @@ impl System {
                 tracing::warn!(members, revision, "forced a new single-member cluster: writes that this member never received are lost");
             }
         }
-        let node = Node::open_store_on_threads(options, self.limits.quota_bytes, wires, serve_options.group_threads.unwrap_or(1));
-        let node = node
-            .map_err(node_error)?
-            .with_clients(clients)
-            .with_admin_listeners(admin_listeners)
-            .with_default_read_levels(self.read_levels());
-        let node = node.with_unrestricted(self.unrestricted_namespaces());
+        let mut frontend = self.client_frontend(name, &options, clients)?;
+        frontend.admin_listeners = admin_listeners;
+        let config = NodeConfig { threads_max: serve_options.group_threads.unwrap_or(1), ..options.node_config() };
+        let node = Node::open(config, options.store_kinds(self.limits.quota_bytes), transport).map_err(node_error)?.with_frontend(frontend);
         let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());
         node.run_until(ready, stop).map_err(node_error)
     }
@@ -142,9 +142,7 @@ impl System {
     ///
     /// Fails if the system is invalid, `name` is not a member or lacks a peer address, or the node cannot start.
     pub async fn node(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
-        let quota_bytes = self.limits.quota_bytes;
-        let open = Arc::new(move |options, wires| Node::open_store(options, quota_bytes, wires));
-        self.start_one(name, open).await
+        self.start_one(name, self.stores(), false).await
     }
 
     /// Runs one member in this process, with state machines from `factory`. The other members run elsewhere.
@@ -157,8 +155,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        let open = Arc::new(move |options, wires| Node::open(options, wires, |group| factory(&group.name)));
-        self.start_one(name, open).await
+        self.start_one(name, Machines::custom(factory), false).await
     }
 
     /// Runs one member in this process, with key-value stores, and joins a running cluster.
@@ -171,9 +168,7 @@ impl System {
     ///
     /// The same as for [`System::node`].
     pub async fn join(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
-        let quota_bytes = self.limits.quota_bytes;
-        let open = move |options, wires| Node::open_store(as_joiner(options), quota_bytes, wires);
-        self.with_all_members_voting().start_one(name, Arc::new(open)).await
+        self.with_all_members_voting().start_one(name, self.stores(), true).await
     }
 
     /// Runs one member that [joins](System::join) a cluster, with state machines from `factory`.
@@ -186,8 +181,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        let open = move |options, wires| Node::open(as_joiner(options), wires, |group| factory(&group.name));
-        self.with_all_members_voting().start_one(name, Arc::new(open)).await
+        self.with_all_members_voting().start_one(name, Machines::custom(factory), true).await
     }
 
     /// Sets `quorum_size` to the number of listed members, so that validation passes. A joining node learns the real voters from the
@@ -226,9 +220,9 @@ impl System {
         opened.map_err(|error| RunError::Node { name: name.into(), error: error.into() })
     }
 
-    async fn start_one<M: StateMachine>(&self, name: &str, open: Arc<OpenNode<M>>) -> Result<RunningMember<M>, RunError> {
+    async fn start_one<M: StateMachine>(&self, name: &str, machines: Machines, joins: bool) -> Result<RunningMember<M>, RunError> {
         self.validate()?;
-        let mut options = self.node_options(name)?;
+        let mut options = NodeOptions { joins, ..self.node_options(name)? };
         let own = &options.members[usize::from(options.me.0)];
         if own.peer.is_empty() {
             return Err(RunError::NoAddress { name: name.into() });
@@ -238,21 +232,16 @@ impl System {
         let client: Vec<String> = Some(own.client.clone()).filter(|address| !address.is_empty()).into_iter().collect();
         let tls = self.open_tls(name, &options, &client, &peer)?;
         options.dialer = tls.dialer.clone();
-        let wires = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
+        let transport = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?);
         let clients = tls.bind_clients(&client).map_err(node_error)?;
-        start_member(
-            MemberTransport { name: name.to_owned(), wires, clients: Some(clients) },
-            options,
-            self.read_levels(),
-            self.reporting_unrestricted(open),
-        )
-        .await
+        start_member(self, MemberTransport { name: name.to_owned(), transport, clients: Some(clients) }, options, machines).await
     }
 
-    /// Wraps `open` so that its nodes report which namespaces are unrestricted.
-    pub(crate) fn reporting_unrestricted<M: StateMachine>(&self, open: Arc<OpenNode<M>>) -> Arc<OpenNode<M>> {
-        let unrestricted = self.unrestricted_namespaces();
-        Arc::new(move |options, wires| Ok(open(options, wires)?.with_unrestricted(unrestricted.clone())))
+    /// The frontend that serves a member's clients.
+    pub(crate) fn client_frontend(&self, name: &str, options: &NodeOptions, listeners: Listeners) -> Result<ClientFrontend, RunError> {
+        let mut frontend = ClientFrontend::new(options, listeners).map_err(|error| RunError::Node { name: name.into(), error })?;
+        (frontend.default_read_levels, frontend.unrestricted) = (self.read_levels(), self.unrestricted_namespaces());
+        Ok(frontend)
     }
 
     /// The namespaces that any member may hold.
@@ -272,7 +261,7 @@ impl System {
         let mut wired = Vec::new();
         for member in &mut self.members {
             let node_error = |error| RunError::Node { name: member.name.clone(), error };
-            let wires = if in_process {
+            let transport = if in_process {
                 PeerTransport::InProcess(local.clone())
             } else {
                 PeerTransport::Streams(bind(&mut member.peer, |peer| tls.bind_peers(peer)).map_err(node_error)?)
@@ -281,7 +270,7 @@ impl System {
             let listens = !in_process || !member.client.is_empty();
             let clients =
                 if listens { Some(bind(&mut member.client, |client| tls.bind_clients(client)).map_err(node_error)?) } else { None };
-            wired.push(MemberTransport { name: member.name.clone(), wires, clients });
+            wired.push(MemberTransport { name: member.name.clone(), transport, clients });
         }
         Ok((wired, tls.dialer))
     }
@@ -298,8 +287,4 @@ fn bind(address: &mut String, bind: impl Fn(&[String]) -> Result<Listeners, Node
         *address = format!("{scheme}{host}:{}", bound.port());
     }
     Ok(listeners)
-}
-
-fn as_joiner(options: NodeOptions) -> NodeOptions {
-    NodeOptions { joins: true, ..options }
 }

@@ -4,9 +4,9 @@ use crate::RunningMember;
 use bytes::Bytes;
 use concur_core::{Footprint, Freshness, ReadToken, Wire};
 use concur_kv::{Answer, Command, DeleteRange, Kv, KvError, LeaseId, Oversized, Put, Query, RangeQuery, Reply};
-use concur_server::handle::store::StoreHandle;
-use concur_server::handle::{Consistency, Handle, Level, ReadOptions, Refused, TokenRefused, TokenRequest};
-use concur_server::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
+use concur_kv_service::StoreHandle;
+use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
+use concur_node::handle::{Consistency, Handle, Level, ReadOptions, Refused, TokenRefused, TokenRequest};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 

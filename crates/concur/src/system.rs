@@ -256,8 +256,8 @@ impl Default for Limits {
         Self {
             request_bytes_max: 3 << 19, // 1.5 MiB, as in etcd.
             batch_bytes_max: 1 << 20,
-            batches_in_flight_max: concur_server::handle::BATCHES_IN_FLIGHT_MAX,
-            pending_commands_max: concur_server::handle::PENDING_COMMANDS_MAX,
+            batches_in_flight_max: concur_node::handle::BATCHES_IN_FLIGHT_MAX,
+            pending_commands_max: concur_node::handle::PENDING_COMMANDS_MAX,
             retained_bytes_max: 8 << 20,
             value_cache_bytes: 32 << 20,
             quota_bytes: 2 << 30,

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the file of a real etcd that the tests read: crates/concur-server/tests/data/etcd.snapshot. Needs etcdctl; leases get other ids
+# Makes the file of a real etcd that the tests read: crates/concur-etcd-api/tests/data/etcd.snapshot. Needs etcdctl; leases get other ids
 # where it is made again, and everything else is the same.
 set -euo pipefail
 [ $# = 1 ] || { echo "usage: $0 DIRECTORY-OF-THE-BUILT-ETCD" >&2; exit 64; }
@@ -27,6 +27,6 @@ etcdctl lease grant 60
 head -c 20000 /dev/zero | tr '\0' v | etcdctl put large  # 13
 etcdctl del d             # 14
 etcdctl alarm list
-mkdir -p "$here/../../../crates/concur-server/tests/data"
+mkdir -p "$here/../../../crates/concur-etcd-api/tests/data"
 etcdctl snapshot save "$dir/snapshot"
-mv "$dir/snapshot" "$here/../../../crates/concur-server/tests/data/etcd.snapshot"
+mv "$dir/snapshot" "$here/../../../crates/concur-etcd-api/tests/data/etcd.snapshot"

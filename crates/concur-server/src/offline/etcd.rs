@@ -5,9 +5,9 @@
 
 use super::snapshot::PART_BYTES;
 use super::{EtcdSummary, FORCED_EPOCH_GAP, FileError, FileOptions, OfflineError};
-use crate::etcd::storage_format;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId};
+use concur_etcd_api::storage_format;
 use concur_peers::Configuration;
 use concur_replica::{epoch_start_entries, stored_key};
 use concur_store::engine::{Engine, EngineError, RedbEngine, WriteBatch};

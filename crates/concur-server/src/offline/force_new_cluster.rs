@@ -6,12 +6,13 @@
 //! a separate history.
 
 use super::{CACHE_BYTES, FORCED_EPOCH_GAP, OfflineError};
-use crate::node::join::{JoinRecord, added_namespaces};
-use crate::node::{NodeError, check_state, last_alive_ms, record_last_alive};
-use crate::random::random_run_id;
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Rng, Strategy, Time};
 use concur_kv::{Kv, state_summary};
+use concur_node::NodeError;
+use concur_node::files::{check_state, last_alive_ms, record_last_alive};
+use concur_node::join::{JoinRecord, added_namespaces};
+use concur_node::random::random_run_id;
 use concur_peers::{Configuration, Role};
 use concur_replica::{Event, Output, RecoveredState, Replica, Settings, configuration_of, logged_ms_of, machine_key, rebase_to_epoch};
 use concur_store::dir::{DataDir, Identity};

@@ -7,12 +7,13 @@ use super::staging::Staging;
 use super::{
     CACHE_BYTES, EtcdSummary, FORCED_EPOCH_GAP, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, reject_etcd_directory,
 };
-use crate::node::ids::{member_id, restored_cluster_id};
-use crate::node::{GroupOptions, NodeError, NodeOptions, files};
-use crate::random::random;
+use crate::options::NodeOptions;
 use bytes::Bytes;
 use concur_core::{Corrupt, Epoch, GroupId, Ordering};
 use concur_kv::{Revision, RevisionBump, state_summary};
+use concur_node::ids::{member_id, restored_cluster_id};
+use concur_node::random::random;
+use concur_node::{GroupOptions, NodeConfig, NodeError, files};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch};
 use concur_store::dir::{DataDir, Owner};
@@ -199,6 +200,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
 /// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt or does not match a configured namespace and its
 /// ordering, if two snapshots belong to the same namespace, or on an I/O error.
 pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileOptions) -> Result<Vec<RestoredNamespace>, OfflineError> {
+    let options = &options.node_config();
     let root = &options.data_dir;
     reject_etcd_directory(root)?;
     if !Staging::is_available(root)? {
@@ -221,7 +223,7 @@ type InspectedFile<'a> = (&'a GroupOptions, &'a PathBuf, SnapshotInfo);
 
 /// Returns each file with its namespace and summary, sorted by group id.
 fn inspect_all<'a>(
-    options: &'a NodeOptions,
+    options: &'a NodeConfig,
     snapshots: &'a [PathBuf],
     file_options: FileOptions,
 ) -> Result<Vec<InspectedFile<'a>>, OfflineError> {
@@ -231,7 +233,7 @@ fn inspect_all<'a>(
         // etcd has a single keyspace, which maps to the namespace that serves the etcd API.
         let id = match &info {
             SnapshotInfo::Concur(summary) => summary.group,
-            SnapshotInfo::Etcd(_) => options.etcd_group,
+            SnapshotInfo::Etcd(_) => options.primary_group,
         };
         let Some(group) = options.groups.iter().find(|group| group.id == id) else {
             let namespaces = options.groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -253,7 +255,7 @@ fn inspect_all<'a>(
 
 /// Writes the restored data into `root`.
 fn build_directory(
-    options: &NodeOptions,
+    options: &NodeConfig,
     root: &Path,
     cluster: u64,
     files: &[InspectedFile<'_>],

@@ -3,9 +3,9 @@
 //! The files are created in a subdirectory and then moved up, the identity last. While that subdirectory exists, a node does not start
 //! there, and another restore may replace the leftovers of the interrupted one.
 
-use crate::node::NodeError;
-use crate::node::error::io;
-use crate::node::files::RESTORE_STAGING_DIR;
+use concur_node::NodeError;
+use concur_node::files::RESTORE_STAGING_DIR;
+use concur_node::io;
 use concur_store::create_private_directory;
 use std::fs;
 use std::io::{ErrorKind, Result as IoResult};

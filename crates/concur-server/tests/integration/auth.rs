@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use crate::common::{TestNode, TestOptions, auth_commands};
 use bytes::Bytes;
+use concur_etcd_api::errors::{self, EtcdError};
+use concur_kv_service::auth::AuthOptions;
 use concur_proto::authpb;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
@@ -11,10 +13,8 @@ use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::kv_server::Kv;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::maintenance_server::Maintenance;
-use concur_server::ClientName;
-use concur_server::auth::AuthOptions;
-use concur_server::etcd::errors::{self, EtcdError};
-use concur_server::handle::store::StoreLimits;
+use concur_tls::ClientName;
+
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
@@ -148,16 +148,15 @@ async fn token_is_invalidated_by_user_deletion_password_change_and_expiry() {
     kv.range(with_token(range(), &root)).await.expect("tokens are ignored while auth is disabled");
     auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is on");
     assert_error(kv.range(with_token(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
-    let handle = StoreLimits { token_ttl: Duration::ZERO, ..StoreLimits::default() };
-    let short_ttl_node =
-        TestNode::start_with(TestOptions { initial_commands: auth_commands(true), handle, ..TestOptions::default() }).await;
+    let auth = AuthOptions { token_ttl: Duration::ZERO, ..AuthOptions::default() };
+    let short_ttl_node = TestNode::start_with(TestOptions { initial_commands: auth_commands(true), auth, ..TestOptions::default() }).await;
     let root = login(&short_ttl_node.channel().await, "root", "secret").await.expect("a token");
     assert_error(KvClient::new(short_ttl_node.channel().await).range(with_token(range(), &root)).await, errors::INVALID_AUTH_TOKEN);
 }
 
 #[tokio::test]
 async fn jwt_is_valid_until_users_or_roles_change() {
-    let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/keys");
+    let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/../concur-kv-service/tests/keys");
     let auth_token = format!("jwt,sign-method=ES256,pub-key={keys}/ec.pub.pem,priv-key={keys}/ec.pem,ttl=1h");
     let node = start_with_auth(AuthOptions { auth_token, ..AuthOptions::default() }).await;
     let channel = node.channel().await;

@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{IDENTITY, TestNode, TestOptions};
+use crate::common::{IDENTITY, TestNode, TestOptions, scripted_etcd};
 use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, Wire};
+use concur_etcd_api::EtcdLimits;
+use concur_etcd_api::errors::{self, EtcdError};
+use concur_etcd_api::frontend::EtcdFrontend;
 use concur_kv::Kv;
+use concur_kv_service::{StoreHandle, TOKEN_TTL, WatchRequests};
+use concur_node::handle::{DefragmentError, GroupRequest, GroupStatus, Handle, Level, MemberStatus, Refused, Reply, Stamp};
 use concur_peers::{ChangeError, Member, Outcome};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use concur_server::etcd::errors::{self, EtcdError};
-use concur_server::etcd::frontend::EtcdFrontend;
-use concur_server::etcd::{Etcd, EtcdLimits};
-use concur_server::handle::store::{StoreHandle, StoreLimits, WatchRequests};
-use concur_server::handle::{DefragmentError, GroupRequest, GroupStatus, Handle, Level, MemberStatus, Refused, Reply, Stamp};
-use concur_server::metrics::{Labels, Metrics};
-use concur_server::serve::{ServeLimits, Socket, serve};
+
+use concur_http::{ServeLimits, Socket, serve};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -77,12 +77,12 @@ impl RejectingNode {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let (handle, requests) = Handle::new(16);
-        let (store, pulse, watches) = StoreHandle::new(handle, StoreLimits::default());
-        pulse.set_leader(if self.leaderless { 0 } else { IDENTITY.member }, 1);
-        pulse.set_full(self.disk_full);
+        let (store, serving_state, watches) = StoreHandle::new(handle, TOKEN_TTL);
+        serving_state.set_leader(if self.leaderless { 0 } else { IDENTITY.member }, 1);
+        serving_state.set_full(self.disk_full);
         let limits = EtcdLimits { request_time_max: Duration::from_millis(100), ..EtcdLimits::default() };
-        let metrics = Arc::new(Metrics::new(IDENTITY, Labels::default()));
-        let frontend = EtcdFrontend::new(Etcd::new(store, IDENTITY, limits, metrics));
+
+        let frontend = EtcdFrontend::new(scripted_etcd(store, limits));
         tokio::spawn(self.reject_all(requests, watches));
         // Keep the stop signal's sender alive for as long as the listener runs.
         let (stop, stopped) = tokio::sync::watch::channel(false);

@@ -2,6 +2,8 @@
 
 use crate::common::{IDENTITY, TestNode, TestOptions};
 use bytes::Bytes;
+use concur_etcd_api::EtcdLimits;
+use concur_kv_service::watch::HubLimits;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -9,8 +11,6 @@ use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use concur_proto::grpc::health::v1::HealthCheckRequest;
 use concur_proto::grpc::health::v1::health_client::HealthClient;
-use concur_server::etcd::EtcdLimits;
-use concur_server::watch::HubLimits;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request as Op;
 use std::time::Duration;

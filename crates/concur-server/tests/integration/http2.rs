@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use crate::common::{TestNode, TestOptions};
 use bytes::Bytes;
+use concur_etcd_api::EtcdLimits;
+use concur_etcd_api::frontend::EtcdFrontend;
+use concur_kv_service::{StoreHandle, TOKEN_TTL};
+use concur_node::handle::{GroupRequest, Handle};
 use concur_proto::etcdserverpb as pb;
-use concur_server::etcd::frontend::EtcdFrontend;
-use concur_server::etcd::{Etcd, EtcdLimits};
-use concur_server::handle::store::{StoreHandle, StoreLimits};
-use concur_server::handle::{GroupRequest, Handle};
-use concur_server::metrics::{Labels, Metrics};
-use concur_server::serve::{ServeLimits, Socket, serve};
+
+use concur_http::{ServeLimits, Socket, serve};
 use h2::client::{ResponseFuture, SendRequest};
 use http::{HeaderMap, Request};
 use prost::Message;
@@ -148,9 +148,8 @@ async fn responses_are_coalesced_into_few_writes() {
 #[tokio::test]
 async fn cancelled_call_is_dropped_and_shutdown_drains_the_rest() {
     let (handle, mut requests) = Handle::new(8);
-    let (store, ..) = StoreHandle::new(handle, StoreLimits::default());
-    let etcd =
-        Etcd::new(store, crate::common::IDENTITY, EtcdLimits::default(), Metrics::new(crate::common::IDENTITY, Labels::default()).into());
+    let (store, ..) = StoreHandle::new(handle, TOKEN_TTL);
+    let etcd = crate::common::scripted_etcd(store, EtcdLimits::default());
     let ((socket, address), (stop, stopped)) = (socket().await, watch::channel(false));
     let limits = ServeLimits { threads: 2, drain_time_max: TIMEOUT, ..ServeLimits::default() };
     let serving = tokio::spawn(EtcdFrontend::new(etcd).serve(socket, limits, stopped));
@@ -161,7 +160,7 @@ async fn cancelled_call_is_dropped_and_shutdown_drains_the_rest() {
     stop.send(true).unwrap();
     drop(cancelled);
     timeout(TIMEOUT, first.closed()).await.unwrap();
-    second.send(Err(concur_server::handle::Refused::Busy)).unwrap();
+    second.send(Err(concur_node::handle::Refused::Busy)).unwrap();
     assert_eq!(tonic::Status::from_header_map(&read_response(in_flight).await.0).unwrap().message(), "etcdserver: too many requests");
     assert_eq!(serving.await.unwrap().unwrap(), 0);
 }

@@ -7,17 +7,17 @@ use std::time::Duration;
 use crate::common::{TestNode, TestOptions};
 use crate::test_server::{TIMEOUT, TestServer, assert_error, bytes, put, range, range_all, txn};
 use bytes::Bytes;
+use concur_etcd_api::EtcdLimits;
+use concur_http::ServeLimits;
+use concur_kv_service::watch::HubLimits;
+use concur_node::handle::IN_FLIGHT_BYTES_MAX;
+use concur_node::handle::PENDING_COMMANDS_MAX;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
-use concur_server::etcd::EtcdLimits;
-use concur_server::handle::PENDING_COMMANDS_MAX;
-use concur_server::handle::store::StoreLimits;
-use concur_server::serve::ServeLimits;
-use concur_server::watch::HubLimits;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request as Op;
 use prost::Message;
@@ -448,7 +448,7 @@ async fn watches_are_bounded() {
 fn docs_state_the_limits() {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/etcd.md")).expect("the page");
     let table = page.split_once("## Limits").expect("a section on limits").1;
-    let (etcd, serve, hub, store) = (EtcdLimits::default(), ServeLimits::default(), HubLimits::default(), StoreLimits::default());
+    let (etcd, serve, hub) = (EtcdLimits::default(), ServeLimits::default(), HubLimits::default());
     let number = |n: u64| {
         let digits = n.to_string();
         let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(|group| String::from_utf8_lossy(group).into_owned()).collect();
@@ -472,7 +472,7 @@ fn docs_state_the_limits() {
         ("watchers of a node", number(hub.watchers_max as u64)),
         ("watch streams of a node", number(hub.streams_max as u64)),
         ("requests that wait in a node", number(PENDING_COMMANDS_MAX as u64)),
-        ("commands under way in a node", format!("{} MiB", store.in_flight_bytes_max >> 20)),
+        ("commands under way in a node", format!("{} MiB", IN_FLIGHT_BYTES_MAX >> 20)),
         ("the quota of a store", format!("{} GiB", concur_kv::Config::default().quota_bytes >> 30)),
     ] {
         let row = table.lines().find(|line| line.starts_with(&format!("| {what} |"))).unwrap_or_else(|| panic!("no row for {what}"));

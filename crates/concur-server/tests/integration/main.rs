@@ -1,4 +1,4 @@
-//! Integration tests of the frontends, over real gRPC and HTTP.
+//! Integration tests of the node and its frontends, over real gRPC and HTTP.
 
 mod auth;
 mod auth_matrix;
@@ -7,6 +7,7 @@ mod common;
 mod errors;
 mod etcd;
 mod gateway;
+mod groups;
 mod http2;
 mod limits;
 mod lock;

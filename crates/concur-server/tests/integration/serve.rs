@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use crate::common::{TestNode, TestOptions, http_get};
 use bytes::Bytes;
+use concur_http::ServeLimits;
+use concur_node::handle::InFlightBudget;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
-use concur_server::handle::store::StoreLimits;
-use concur_server::serve::ServeLimits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -146,8 +146,8 @@ async fn connection_limit_rejects_until_one_closes() {
 
 #[tokio::test]
 async fn commands_in_flight_are_bounded_by_their_bytes() {
-    let handle = StoreLimits { in_flight_bytes_max: 1000, ..StoreLimits::default() };
-    let node = TestNode::start_with(TestOptions { handle, ..TestOptions::default() }).await;
+    let budget = InFlightBudget::new(1000);
+    let node = TestNode::start_with(TestOptions { budget, ..TestOptions::default() }).await;
     let mut kv = KvClient::new(node.channel().await);
     kv.put(put(500)).await.expect("a put");
     let error = kv.put(put(2000)).await.expect_err("an error");

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concur_kv_service::auth::AuthOptions;
+use concur_kv_service::watch::HubLimits;
 use concur_proto::authpb;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use concur_server::auth::AuthOptions;
-use concur_server::watch::HubLimits;
 use concur_testkit::{Cluster, Server, TempDir, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

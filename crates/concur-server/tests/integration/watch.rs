@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::common::{TestNode, TestOptions};
 use bytes::Bytes;
+use concur_kv_service::watch::HubLimits;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
-use concur_server::watch::HubLimits;
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

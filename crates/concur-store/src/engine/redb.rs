@@ -36,8 +36,8 @@ use redb::{CompactionError, Database, Durability, Error, ReadTransaction, Readab
 use self::block_pipeline::{BlockPipeline, SnapshotPart};
 use self::error::engine_error;
 use self::map_writer::MapLayout;
-pub use self::shared_state::RedbStoredState;
 use self::shared_state::SharedState;
+pub use self::shared_state::{RedbStoredState, StoredStates};
 pub use self::tables::ENGINE_FORMAT_VERSION;
 use self::tables::{GROUPS, META, MapTables, PLAIN_FORMAT, current_states, generation, is_orphaned, list_maps};
 use super::paced_file::PacedFile;
@@ -104,7 +104,12 @@ impl RedbEngine {
     /// A handle to a group's current state for its state machine, which may cache `cache_bytes_max` of it. Call this before the first
     /// install.
     pub fn stored_state(&self, group: GroupId, cache_bytes_max: usize) -> Result<RedbStoredState, EngineError> {
-        Ok(RedbStoredState::new(&self.shared, group, self.generation(group)?, cache_bytes_max))
+        self.stored_states().open(group, cache_bytes_max)
+    }
+
+    /// A handle that opens stored states from any thread.
+    pub fn stored_states(&self) -> StoredStates {
+        StoredStates(Arc::downgrade(&self.shared))
     }
 
     fn generation(&self, group: GroupId) -> Result<u64, EngineError> {

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use concur_parser_fuzz::input::{Connection, complete, join, split};
 use concur_parser_fuzz::round_trip::{check_envelope, find_variants};
-use concur_server::fuzzing::read_frames;
+use concur_node::read_frames;
 
 concur_parser_fuzz::target!(run, seeds);
 

@@ -3,7 +3,7 @@
 #![no_main]
 
 use concur_parser_fuzz::input::{Connection, complete, join, split};
-use concur_server::serve::fuzzing::repair_authorities;
+use concur_http::fuzzing::repair_authorities;
 
 concur_parser_fuzz::target!(run, seeds);
 

@@ -7,18 +7,19 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, Wire};
+use concur_etcd_api::frontend::EtcdFrontend;
+use concur_etcd_api::{Etcd, EtcdLimits};
+use concur_http::{RequestMemoryBudget, ServeLimits, Socket};
 use concur_kv::{Command, Config, Kv, Reply};
-use concur_peers::Member;
-use concur_server::auth::{AuthOptions, Authenticator};
-use concur_server::etcd::frontend::EtcdFrontend;
-use concur_server::etcd::{Etcd, EtcdLimits, Identity};
-use concur_server::handle::store::{StoreHandle, StoreLimits, WatchRequests};
-use concur_server::handle::{
-    self, Consistency, GroupRequest, GroupStatus, Handle, Level, MemberStatus, PENDING_COMMANDS_MAX, Refused, ServingState, Stamp,
+use concur_kv_service::auth::{AuthOptions, Authenticator};
+use concur_kv_service::watch::{Hub, HubLimits};
+use concur_kv_service::{ServingState, StoreHandle, WatchRequests};
+use concur_node::handle::{
+    self, Consistency, GroupRequest, GroupStatus, Handle, InFlightBudget, Level, MemberStatus, PENDING_COMMANDS_MAX, Refused, Stamp,
 };
-use concur_server::metrics::{Labels, Metrics};
-use concur_server::serve::{RequestMemoryBudget, ServeLimits, Socket};
-use concur_server::watch::{Hub, HubLimits};
+use concur_node::monitor::Monitor;
+use concur_node::{GroupEntry, Groups, Identity, group_id};
+use concur_peers::Member;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -41,7 +42,7 @@ pub struct TestOptions {
     pub hub: HubLimits,
     pub etcd: EtcdLimits,
     pub serve: ServeLimits,
-    pub handle: StoreLimits,
+    pub budget: InFlightBudget,
     pub auth: AuthOptions,
     /// Commands that are applied before the first request.
     pub initial_commands: Vec<Command>,
@@ -59,20 +60,23 @@ impl TestNode {
     pub async fn start_on(listen: &str, setup: TestOptions) -> Self {
         let listener = TcpListener::bind(listen).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
-        let (handle, requests) = Handle::new(PENDING_COMMANDS_MAX);
-        let (store, serving_state, watches) = StoreHandle::new(handle, setup.handle);
+        let (handle, requests) = Handle::with_budget(PENDING_COMMANDS_MAX, Arc::new(setup.budget));
+        let (store, serving_state, watches) = StoreHandle::new(handle.clone(), setup.auth.token_ttl);
         serving_state.set_leader(IDENTITY.member, 1);
-        let metrics = Arc::new(Metrics::new(IDENTITY, Labels::default()));
+        let groups = Groups::default();
+        groups.insert(Arc::new(GroupEntry::new(group_id("default"), "default".into(), handle, None)));
+        let monitor = Monitor::for_groups(groups, setup.etcd.request_time_max);
         let mut kv = Kv::new(setup.store);
         for command in setup.initial_commands {
             kv.execute(&command, now_ms());
         }
         serving_state.auth().observe(kv.auth());
-        let hub = Hub::new(setup.hub, serving_state.clone(), metrics.watches.clone(), kv.revision());
+        let hub = Hub::new(setup.hub, serving_state.clone(), store.watch_stats().clone(), kv.revision());
         tokio::spawn(LocalDriver { kv, hub, serving_state: serving_state.clone(), address, executed: 0 }.run(requests, watches));
-        let traffic = metrics.traffic.clone();
+
         let authenticator = Arc::new(Authenticator::new(&setup.auth).expect("valid auth options"));
-        let etcd = Etcd::new(store, IDENTITY, setup.etcd, metrics).with_authenticator(authenticator);
+        let etcd = Etcd::new("default", store, IDENTITY, setup.etcd, monitor).with_authenticator(authenticator);
+        let traffic = etcd.metrics().traffic.clone();
         let frontend = EtcdFrontend::new(etcd.clone()).with_request_budget(RequestMemoryBudget::new(&setup.serve));
         let (stop, stopped) = watch::channel(false);
         let serving = tokio::spawn(frontend.serve(Socket { listener: listener.into(), tls: None, traffic }, setup.serve, stopped));
@@ -191,6 +195,12 @@ impl LocalDriver {
             ..GroupStatus::default()
         }
     }
+}
+
+/// The etcd API of a store whose requests the test answers itself.
+pub fn scripted_etcd(store: StoreHandle, limits: EtcdLimits) -> Etcd {
+    let monitor = Monitor::for_groups(Groups::default(), limits.request_time_max);
+    Etcd::new("default", store, IDENTITY, limits, monitor)
 }
 
 fn now_ms() -> u64 {

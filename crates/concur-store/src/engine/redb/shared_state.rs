@@ -9,7 +9,7 @@ use concur_core::{Corrupt, GroupId, StoredState};
 use redb::{Database, Error, ReadTransaction, ReadableDatabase, ReadableTable};
 
 use super::error::{catch_corruption, engine_error};
-use super::tables::{GROUPS, MapTables};
+use super::tables::{GROUPS, MapTables, generation};
 use super::{map_reader, verification};
 use crate::engine::paced_file::PacedFile;
 use crate::engine::{EngineError, EngineReader, Entries, StateView};
@@ -142,8 +142,22 @@ impl MapView {
     }
 }
 
+/// Opens the stored states of groups, also after the engine has moved to its thread.
+#[derive(Debug, Clone)]
+pub struct StoredStates(pub(super) Weak<SharedState>);
+
+impl StoredStates {
+    /// A handle to a group's current state, as [`RedbEngine::stored_state`](super::RedbEngine::stored_state) returns it.
+    pub fn open(&self, group: GroupId, cache_bytes_max: usize) -> Result<RedbStoredState, EngineError> {
+        let closed = || EngineError { operation: "read", full: false, message: "it is closed".into() };
+        let shared = self.0.upgrade().ok_or_else(closed)?;
+        let current = shared.read(|transaction| generation(&transaction.open_table(GROUPS)?, group)).map_err(engine_error("read"))?;
+        Ok(RedbStoredState::new(&shared, group, current, cache_bytes_max))
+    }
+}
+
 impl RedbStoredState {
-    pub(super) fn new(shared: &Arc<SharedState>, group: GroupId, generation: u64, cache_bytes_max: usize) -> Self {
+    fn new(shared: &Arc<SharedState>, group: GroupId, generation: u64, cache_bytes_max: usize) -> Self {
         Self { shared: Arc::downgrade(shared), group, generation, map: MapTables::state(group, generation), cache_bytes_max }
     }
 

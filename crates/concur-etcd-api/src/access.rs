@@ -1,0 +1,97 @@
+//! The permission that each call requires.
+//!
+//! The store checks most calls, against the users and roles at the time that it applies the command or serves the read. Calls that bypass
+//! the store (membership, leadership, disk maintenance) are checked here against this node's applied state, as in etcd. The match is
+//! exhaustive, so a new call must be classified, and a handler cannot reach the store without a [`Caller`].
+
+use concur_kv_grpc::auth_status;
+use std::future::Future;
+use std::time::Instant;
+
+use concur_kv::Account;
+use tonic::{Request, Status};
+
+use super::{Caller, Etcd, full_read_footprint, kv_error};
+use crate::metrics::Call;
+use concur_kv_service::auth::Credentials;
+use concur_node::handle::Level;
+
+/// The permission that a call requires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Requirement {
+    /// No credentials: the call logs a user in, or reveals nothing about the cluster.
+    Public,
+    /// The store checks the permission.
+    CheckedByStore,
+    /// Any authenticated user.
+    User,
+    /// A user with the role `root`.
+    Root,
+}
+
+fn requirement(call: Call) -> Requirement {
+    match call {
+        Call::Authenticate | Call::HealthCheck | Call::HealthWatch => Requirement::Public,
+        // This call is open to all, but a token must be valid if one is sent.
+        Call::AuthStatus => Requirement::CheckedByStore,
+        Call::Range | Call::RangeStream | Call::Put | Call::DeleteRange | Call::Txn | Call::Compact | Call::Watch => {
+            Requirement::CheckedByStore
+        }
+        Call::LeaseGrant | Call::LeaseRevoke | Call::LeaseKeepAlive | Call::LeaseTimeToLive | Call::LeaseLeases => {
+            Requirement::CheckedByStore
+        }
+        Call::Alarm | Call::Status | Call::Hash | Call::HashKv => Requirement::CheckedByStore,
+        Call::UserGet | Call::RoleGet => Requirement::CheckedByStore,
+        // The store checks each step of these calls.
+        Call::Lock | Call::Unlock => Requirement::CheckedByStore,
+        Call::Campaign | Call::Proclaim | Call::Leader | Call::Observe | Call::Resign => Requirement::CheckedByStore,
+        Call::MemberList => Requirement::User,
+        Call::MemberAdd | Call::MemberRemove | Call::MemberUpdate | Call::MemberPromote => Requirement::Root,
+        Call::MoveLeader | Call::Defragment | Call::Snapshot | Call::Downgrade => Requirement::Root,
+        // The store checks these too. Checking here keeps other users from making the node hash passwords.
+        Call::AuthEnable | Call::AuthDisable => Requirement::Root,
+        Call::UserAdd | Call::UserList | Call::UserDelete | Call::UserChangePassword => Requirement::Root,
+        Call::UserGrantRole | Call::UserRevokeRole => Requirement::Root,
+        Call::RoleAdd | Call::RoleList | Call::RoleDelete | Call::RoleGrantPermission | Call::RoleRevokePermission => Requirement::Root,
+    }
+}
+
+impl Etcd {
+    /// Identifies the caller, and checks the call's requirement.
+    pub(super) fn caller<R>(&self, call: Call, request: &Request<R>) -> impl Future<Output = Result<Caller, Status>> + Send {
+        // While auth is disabled, credentials are neither parsed nor copied.
+        let needs_auth = requirement(call) != Requirement::Public && self.store.serving_state().auth().is_enabled();
+        let credentials = needs_auth.then(|| concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
+        let deadline = self.deadline(request.metadata());
+        async move {
+            let deadline = deadline?;
+            match credentials {
+                None => Ok(Caller { deadline, asker: Account::Nobody }),
+                // Boxed, so that the future of every call stays small.
+                Some(credentials) => Box::pin(self.authorize(call, &credentials, deadline)).await,
+            }
+        }
+    }
+
+    /// Identifies the caller again, for the next message of a stream.
+    pub(super) async fn reauthenticate(&self, call: Call, credentials: &Credentials) -> Result<Caller, Status> {
+        let deadline = Instant::now() + self.limits.request_time_max;
+        if !self.store.serving_state().auth().is_enabled() {
+            return Ok(Caller { deadline, asker: Account::Nobody });
+        }
+        self.authorize(call, credentials, deadline).await
+    }
+
+    async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<Caller, Status> {
+        let asker = self.authenticator.identify(&self.store, credentials, deadline).await.map_err(auth_status)?;
+        let caller = Caller { deadline, asker };
+        let user = caller.asker.clone();
+        match requirement(call) {
+            Requirement::Public | Requirement::CheckedByStore => return Ok(caller),
+            Requirement::User => self.read(Level::Eventual, full_read_footprint(), &caller, move |kv| kv.auth().check_user(&user)).await?,
+            Requirement::Root => self.read(Level::Eventual, full_read_footprint(), &caller, move |kv| kv.auth().check_root(&user)).await?,
+        }
+        .map_err(kv_error)?;
+        Ok(caller)
+    }
+}

@@ -1,0 +1,225 @@
+//! The plain HTTP admin endpoints: health, readiness, version and metrics.
+//!
+//! The endpoints, their checks and their query parameters are etcd's. `/health` succeeds if no alarm is armed, a leader is known and a
+//! linearizable read completes. `/livez` reports that the node responds, and `/readyz` that it can serve. Both list their checks with
+//! `?verbose` and skip those named in `?exclude`. Each check also has its own path (`/readyz/linearizable_read`).
+//!
+//! These endpoints check etcd's namespace. With `?namespace=NAME` the node's monitor checks that one instead.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT, checks_response};
+use concur_kv::{AlarmKind, Answer, Query, Status as StoreStatus};
+
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use tonic::body::Body;
+use tower_service::Service;
+
+use crate::{ETCD_VERSION, Etcd, alarm_name, full_read_footprint};
+use concur_kv_service::StoreRequestError;
+use concur_node::handle::Level;
+
+use concur_http::{ResponseFuture, text_response};
+
+const JSON: &str = "application/json";
+
+/// The service of a listener that serves only the admin endpoints.
+#[derive(Debug, Clone)]
+pub struct AdminService(pub Etcd);
+
+impl<B> Service<Request<B>> for AdminService {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<B>) -> ResponseFuture {
+        handle_request(self.0.clone(), request)
+    }
+}
+
+/// Handles a request that is not a gRPC call. The body is ignored.
+pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFuture {
+    let is_get = request.method() == Method::GET;
+    let (path, params) = (request.uri().path().to_owned(), HealthQuery::parse(request.uri().query().unwrap_or("")));
+    if params.namespace.is_some() && ["/health", "/livez", "/readyz"].contains(&path.as_str()) {
+        return etcd.monitor.handle_request(request);
+    }
+    let headers = request.into_parts().0.headers;
+    Box::pin(async move {
+        Ok(match path.as_str() {
+            "/metrics" => metrics_response(&etcd, &headers).await,
+            path if is_get_only(path) && !is_get => probe::method_not_allowed(),
+            "/health" => handle_health(&etcd, &params).await,
+            "/livez" => checks_response(&liveness(&etcd).await, &params),
+            "/readyz" => checks_response(&readiness(&etcd, &params).await, &params),
+            "/version" => version_response(),
+            "/debug/vars" => debug_vars(),
+            path => match (path.strip_prefix("/livez/"), path.strip_prefix("/readyz/")) {
+                (Some(name), _) => single_check_response(liveness(&etcd).await, name, &params),
+                (_, Some(name)) => single_check_response(readiness(&etcd, &HealthQuery::default()).await, name, &params),
+                _ => probe::not_found(),
+            },
+        })
+    })
+}
+
+/// Whether etcd accepts only GET on this path.
+fn is_get_only(path: &str) -> bool {
+    let matches_endpoint = |page: &str, checks: &[&str]| {
+        path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.strip_prefix('/').is_some_and(|name| checks.contains(&name)))
+    };
+    matches_endpoint("/health", &[])
+        || matches_endpoint("/version", &[])
+        || matches_endpoint("/livez", &LIVENESS_CHECKS)
+        || matches_endpoint("/readyz", &READINESS_CHECKS)
+}
+
+const LIVENESS_CHECKS: [&str; 1] = ["serializable_read"];
+const READINESS_CHECKS: [&str; 4] = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
+
+async fn handle_health(etcd: &Etcd, params: &HealthQuery) -> Response<Body> {
+    let (healthy, reason) = match unhealthy_reason(etcd, params).await {
+        Some(reason) => (false, reason),
+        // Any client can fill a namespace without auth, and that must not take a protected namespace out of service.
+        None => other_namespace_alarm(etcd, params)
+            .await
+            .map_or((true, String::new()), |alarm| (etcd.store.serving_state().auth().is_enabled(), alarm)),
+    };
+    if healthy { &etcd.metrics.health_successes } else { &etcd.metrics.health_failures }.inc();
+    probe::health_response(healthy, &reason)
+}
+
+/// The first `NOSPACE` alarm of another namespace.
+async fn other_namespace_alarm(etcd: &Etcd, params: &HealthQuery) -> Option<String> {
+    for group in etcd.monitor.groups().all().iter().filter(|group| group.name != *etcd.namespace && !params.excludes("NOSPACE")) {
+        if group.any_handle().status().await.is_ok_and(|status| status.alarms.contains(&alarm_name(AlarmKind::NoSpace))) {
+            return Some(format!("ALARM NOSPACE in namespace {}", group.name));
+        }
+    }
+    None
+}
+
+/// Returns the first failure, in etcd's wording. The cheapest checks run first.
+async fn unhealthy_reason(etcd: &Etcd, params: &HealthQuery) -> Option<String> {
+    let deadline = Instant::now() + etcd.limits.request_time_max;
+    let store = match store_status(etcd, deadline).await {
+        Ok(store) => store,
+        Err(reason) => return Some(format!("RANGE ERROR:{reason}")),
+    };
+    let armed = store.alarms.iter().map(|alarm| alarm_name(alarm.kind)).find(|name| !params.excludes(name));
+    if let Some(name) = armed {
+        return Some(format!("ALARM {name}"));
+    }
+    // This node cannot write, regardless of the leader. Probes treat that like etcd's cluster-wide alarm.
+    if !params.excludes("NOSPACE")
+        && let Ok(node) = etcd.store.status().await
+        && let Some(error) = node.errors.into_iter().next()
+    {
+        return Some(error);
+    }
+    if params.serializable {
+        return None;
+    }
+    wait_for_startup(etcd, deadline).await;
+    if etcd.store.serving_state().leader() == 0 {
+        return Some("RAFT NO LEADER".into());
+    }
+    let read = etcd.store.read(Level::Strong, full_read_footprint(), deadline, |_| ()).await;
+    read.err().map(|refusal| format!("RANGE ERROR:{refusal}"))
+}
+
+/// Checks that the driver responds. A store read could block behind a long command, and a liveness probe would then kill the node.
+async fn liveness(etcd: &Etcd) -> Vec<CheckResult> {
+    let status = tokio::time::timeout(etcd.limits.request_time_max, etcd.store.status()).await.unwrap_or(Err(StoreRequestError::TimedOut));
+    vec![("serializable_read".into(), status.map(drop).map_err(|refusal| refusal.to_string()))]
+}
+
+/// Runs the readiness checks that are not excluded.
+async fn readiness(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckResult> {
+    let mut checks: Vec<CheckResult> = Vec::new();
+    let deadline = Instant::now() + etcd.limits.request_time_max;
+    let store = store_status(etcd, deadline).await;
+    let corrupt = store.as_ref().is_ok_and(|store| store.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt));
+    checks.push(("data_corruption".into(), if corrupt { Err("alarm activated: CORRUPT".into()) } else { Ok(()) }));
+    checks.push(("serializable_read".into(), store.map(drop)));
+    if !params.excludes("linearizable_read") {
+        wait_for_startup(etcd, deadline).await;
+        let read = match etcd.store.serving_state().leader() {
+            0 => Err("etcdserver: no leader".into()),
+            _ => etcd
+                .store
+                .read(Level::Strong, full_read_footprint(), deadline, |_| ())
+                .await
+                .map(drop)
+                .map_err(|refusal| refusal.to_string()),
+        };
+        checks.push(("linearizable_read".into(), read));
+    }
+    if !params.excludes("non_learner") {
+        let is_learner = etcd.store.status().await.is_ok_and(|status| status.observer);
+        checks.push(("non_learner".into(), if is_learner { Err("not supported for learner".into()) } else { Ok(()) }));
+    }
+    if etcd.store.serving_state().is_removed() {
+        checks.push(("membership".into(), Err("this node was removed from the cluster and is stopping".into())));
+    }
+    checks.retain(|(name, _)| !params.excludes(name));
+    checks
+}
+
+/// Waits while a starting node has not found a leader.
+async fn wait_for_startup(etcd: &Etcd, deadline: Instant) {
+    // After the timeout the checks run without a leader.
+    let _ = tokio::time::timeout_at(deadline.into(), etcd.store.serving_state().wait_until_serving()).await;
+}
+
+async fn store_status(etcd: &Etcd, deadline: Instant) -> Result<StoreStatus, String> {
+    let response = etcd.store.read(Level::Eventual, full_read_footprint(), deadline, |kv| kv.answer(&Query::Status)).await;
+    match response {
+        Ok(Answer::Status(store)) => Ok(store),
+        Ok(_) => Err("the store returned no status".into()),
+        Err(refusal) => Err(refusal.to_string()),
+    }
+}
+
+/// The response for a single named check.
+fn single_check_response(checks: Vec<CheckResult>, name: &str, params: &HealthQuery) -> Response<Body> {
+    let found: Vec<CheckResult> = checks.into_iter().filter(|(check_name, _)| *check_name == name).collect();
+    if found.is_empty() { probe::not_found() } else { checks_response(&found, params) }
+}
+
+fn version_response() -> Response<Body> {
+    let concur_version = env!("CARGO_PKG_VERSION");
+    text_response(
+        StatusCode::OK,
+        JSON,
+        format!(
+            "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{ETCD_VERSION}\",\"storage\":\"{ETCD_VERSION}\",\"concur\":\"{concur_version}\"}}"
+        ),
+    )
+}
+
+/// The subset of Go's expvar output that tools read. Arguments are omitted, because the endpoint is unauthenticated.
+fn debug_vars() -> Response<Body> {
+    let program = std::env::args_os().next().unwrap_or_default();
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let vars = serde_json::json!({ "cmdline": [program.to_string_lossy()], "file_descriptor_limit": files });
+    text_response(StatusCode::OK, JSON, vars.to_string())
+}
+
+async fn metrics_response(etcd: &Etcd, headers: &HeaderMap) -> Response<Body> {
+    let deadline = Instant::now() + etcd.limits.request_time_max;
+    let (node, store) = (etcd.store.status().await, store_status(etcd, deadline).await);
+    match (node, store) {
+        (Ok(node), Ok(store)) => {
+            etcd.monitor.metrics_response(etcd.metrics.render(&etcd.store, etcd.identity(), &node, &store), headers).await
+        }
+        (Err(refusal), _) => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{refusal}\n")),
+        (_, Err(reason)) => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{reason}\n")),
+    }
+}

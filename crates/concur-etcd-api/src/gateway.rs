@@ -1,0 +1,315 @@
+//! The JSON gateway: etcd's API over plain HTTP, compatible with grpc-gateway, under `/v3/` and the older `/v3beta/`.
+//!
+//! Each request becomes an in-process call to the services that gRPC clients use. Its body is parsed into a message with the call's
+//! descriptor (`json`), framed, and passed to the [`EtcdFrontend`] with the credential headers. The response frames are converted back to
+//! JSON. Validation, metrics and errors are therefore identical to gRPC, and every supported call is available here. `paths` maps paths to
+//! calls. Fields, enums and the encodings of numbers and bytes come from the `.proto` descriptors.
+//!
+//! Fields use their `.proto` names (`cluster_id`), and camel case is accepted too. 64-bit integers are strings, and numbers are accepted
+//! too. Bytes are base64, default values are omitted, and unknown fields are ignored. A request stream is a sequence of objects. A response
+//! stream is a sequence of `{"result":…}` lines, and may end with `{"error":…}`. An error has the HTTP status that grpc-gateway assigns to
+//! its code, and a body with `error`, `message` and `code`, because clients of different etcd versions read different fields.
+//!
+//! A request may be as large as a gRPC message in base64. Streams have a short queue and apply backpressure. Large responses are converted
+//! on a blocking thread.
+//!
+//! WebSockets, and GET or PUT instead of POST, are not supported.
+
+mod json;
+mod paths;
+
+use bytes::{Bytes, BytesMut};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::body::Frame;
+use prost_reflect::MessageDescriptor;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::LargeRange;
+use crate::frontend::EtcdFrontend;
+use concur_http::{ResponseFuture, text_response};
+use paths::Route;
+
+const JSON: &str = "application/json";
+
+/// The maximum number of messages queued per stream and direction.
+const STREAM_QUEUE_MAX: usize = 4;
+
+/// Messages of at least this size are converted on a blocking thread.
+const LARGE_BYTES: usize = 64 << 10;
+
+pub(crate) fn is_gateway_path(path: &str) -> bool {
+    path.starts_with("/v3/") || path.starts_with("/v3beta/")
+}
+
+/// Handles a request under `/v3/`.
+pub(crate) fn handle_request(frontend: EtcdFrontend, request: Request<Body>) -> ResponseFuture {
+    Box::pin(async move {
+        let Some(call) = paths::find_route(request.uri().path()) else {
+            return Ok(error_response(&Status::not_found("Not Found")));
+        };
+        if request.method() != Method::POST {
+            return Ok(error_response(&Status::unimplemented("Method Not Allowed")));
+        }
+        Ok(forward_call(frontend, call, request).await.unwrap_or_else(|status| error_response(&status)))
+    })
+}
+
+async fn forward_call(frontend: EtcdFrontend, call: Route, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let (parts, body) = request.into_parts();
+    let bytes_max = frontend.message_bytes_max() * 2;
+    let grpc_body = if call.client_streams {
+        let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
+        tokio::spawn(read_request_stream(body, call.input.clone(), bytes_max, sender));
+        Body::new(StreamBody::new(ReceiverStream::new(receiver)))
+    } else {
+        let read = Limited::new(frontend.request_budget().wrap_body(body), bytes_max).collect().await;
+        let read = read.map_err(|error| match error.downcast::<Status>() {
+            Ok(status) => *status,
+            Err(error) => Status::invalid_argument(format!("cannot read the request body: {error}")),
+        })?;
+        let message = json::parse_message(&call.input, &read.to_bytes())?;
+        Body::new(http_body_util::Full::new(frame_message(&message)))
+    };
+    let mut grpc_request = Request::new(grpc_body);
+    *grpc_request.method_mut() = Method::POST;
+    *grpc_request.uri_mut() = call.path.parse().map_err(|_| Status::internal("the call has no path"))?;
+    *grpc_request.version_mut() = http::Version::HTTP_2;
+    *grpc_request.headers_mut() = grpc_metadata(&parts.headers);
+    *grpc_request.extensions_mut() = parts.extensions;
+    // As in etcd's gateway, a certificate only admits the connection. The caller is identified by a token.
+    grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
+    let mut grpc_response = frontend.call_service(grpc_request).await.unwrap_or_else(|never| match never {});
+    if let Some(large) = grpc_response.extensions_mut().remove::<LargeRange>() {
+        let mut response = Response::new(large.into_json(|message| json::to_json(&call.output, message))?);
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+        return Ok(response);
+    }
+    let (head, body) = grpc_response.into_parts();
+    if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
+        return Err(status);
+    }
+    let mut responses = ResponseReader { body, buffer: BytesMut::new(), output: call.output };
+    if call.server_streams { streaming_response(responses).await } else { unary_response(&mut responses).await }
+}
+
+async fn unary_response(responses: &mut ResponseReader) -> Result<Response<Body>, Status> {
+    let message = responses.next().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
+    let json_text = message_to_json(&responses.output, message).await?;
+    // The status follows the message, in the trailers.
+    responses.next().await?;
+    Ok(text_response(StatusCode::OK, JSON, json_text))
+}
+
+/// Streams one line per message. An error before the first message sets the HTTP status.
+async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Body>, Status> {
+    let first = match responses.next().await {
+        Ok(first) => first,
+        Err(status) => return Ok(text_response(http_status(status.code()), JSON, error_line(&status))),
+    };
+    let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, Status>>(STREAM_QUEUE_MAX);
+    tokio::spawn(async move {
+        let mut next = Ok(first);
+        loop {
+            let line = match next {
+                Ok(Some(message)) => message_to_json(&responses.output, message).await.map(|json| format!("{{\"result\":{json}}}\n")),
+                Ok(None) => return,
+                Err(status) => Err(status),
+            };
+            let (line, is_last) = line.map_or_else(|status| (error_line(&status), true), |line| (line, false));
+            if sender.send(Ok(Frame::data(line.into()))).await.is_err() || is_last {
+                return;
+            }
+            next = tokio::select! {
+                () = sender.closed() => return,
+                next = responses.next() => next,
+            };
+        }
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(ReceiverStream::new(receiver))));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+    Ok(response)
+}
+
+/// Splits a gRPC response body into messages.
+struct ResponseReader {
+    body: Body,
+    buffer: BytesMut,
+    output: MessageDescriptor,
+}
+
+impl ResponseReader {
+    /// Returns the next message, `None` at the end, or the error status that ended the call.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(message) = take_message(&mut self.buffer)? {
+                return Ok(Some(message));
+            }
+            match self.body.frame().await.transpose()? {
+                None => return Ok(None),
+                Some(frame) => match frame.into_data() {
+                    Ok(data) => self.buffer.extend_from_slice(&data),
+                    Err(frame) => {
+                        let trailers = frame.into_trailers().unwrap_or_default();
+                        if let Some(status) = Status::from_header_map(&trailers).filter(|status| status.code() != Code::Ok) {
+                            return Err(status);
+                        }
+                    }
+                },
+            }
+        }
+    }
+}
+
+async fn message_to_json(descriptor: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
+    if message.len() < LARGE_BYTES {
+        return json::to_json(descriptor, message);
+    }
+    let descriptor = descriptor.clone();
+    tokio::task::spawn_blocking(move || json::to_json(&descriptor, message))
+        .await
+        .map_err(|_| Status::unavailable("the node is stopping"))?
+}
+
+/// Parses the JSON objects of a body as they arrive, and forwards them as gRPC frames.
+async fn read_request_stream(
+    mut body: Body,
+    input: MessageDescriptor,
+    bytes_max: usize,
+    sender: mpsc::Sender<Result<Frame<Bytes>, Status>>,
+) {
+    let mut buffer = BytesMut::new();
+    while let Some(Ok(frame)) = body.frame().await {
+        let Ok(data) = frame.into_data() else { continue };
+        buffer.extend_from_slice(&data);
+        loop {
+            let next = match json::take_next_message(&input, &mut buffer) {
+                Ok(None) if buffer.len() > bytes_max => Err(Status::invalid_argument("the request is too large")),
+                Ok(None) => break,
+                Ok(Some(message)) => Ok(Frame::data(frame_message(&message))),
+                Err(status) => Err(status),
+            };
+            let is_last = next.is_err();
+            if sender.send(next).await.is_err() || is_last {
+                return;
+            }
+        }
+    }
+}
+
+/// The headers to forward to the call: credentials, the timeout, and those prefixed with `grpc-metadata-`.
+fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
+    let mut metadata = HeaderMap::new();
+    metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    metadata.insert(TE, HeaderValue::from_static("trailers"));
+    for (name, value) in headers {
+        let metadata_name = name.as_str().strip_prefix("grpc-metadata-").and_then(|name| name.parse::<HeaderName>().ok());
+        if let Some(name) = metadata_name {
+            metadata.append(name, value.clone());
+        } else if name == AUTHORIZATION || name == "grpc-timeout" || name == "token" {
+            metadata.append(name.clone(), value.clone());
+        }
+    }
+    metadata
+}
+
+/// Frames a message for gRPC: uncompressed and length-prefixed.
+fn frame_message(message: &[u8]) -> Bytes {
+    let mut framed = BytesMut::with_capacity(message.len() + 5);
+    framed.extend_from_slice(&[0]);
+    framed.extend_from_slice(&u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes());
+    framed.extend_from_slice(message);
+    framed.freeze()
+}
+
+/// Removes the first message from the buffer, if it is complete.
+fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
+    let Some(head) = buffer.first_chunk::<5>() else { return Ok(None) };
+    if head[0] != 0 {
+        return Err(Status::internal("the call's response is unexpectedly compressed"));
+    }
+    let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
+    if buffer.len() - 5 < length {
+        return Ok(None);
+    }
+    let _ = buffer.split_to(5);
+    Ok(Some(buffer.split_to(length).freeze()))
+}
+
+/// An error as a complete HTTP response.
+fn error_response(status: &Status) -> Response<Body> {
+    let message = status.message();
+    let body = serde_json::json!({ "error": message, "code": status.code() as i32, "message": message });
+    text_response(http_status(status.code()), JSON, body.to_string())
+}
+
+/// An error as the last line of a stream.
+fn error_line(status: &Status) -> String {
+    let (code, http) = (status.code() as i32, http_status(status.code()));
+    let error = serde_json::json!({
+        "grpc_code": code,
+        "http_code": http.as_u16(),
+        "message": status.message(),
+        "http_status": http.canonical_reason().unwrap_or_default(),
+        "code": code,
+    });
+    format!("{}\n", serde_json::json!({ "error": error }))
+}
+
+/// The HTTP status that grpc-gateway assigns to a code.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::REQUEST_TIMEOUT),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+/// Converts an encoded range response to JSON in one piece.
+#[cfg(test)]
+pub(crate) fn range_to_json(message: Bytes) -> Result<String, Status> {
+    let call = paths::find_route("/v3/kv/range").ok_or_else(|| Status::internal("no such call"))?;
+    json::to_json(&call.output, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fragmented_frames_are_reassembled() {
+        let framed = [frame_message(b"one"), frame_message(b""), frame_message(b"three")].concat();
+        let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
+        for byte in framed {
+            buffer.extend_from_slice(&[byte]);
+            messages.extend(take_message(&mut buffer).unwrap());
+        }
+        assert_eq!(messages, [&b"one"[..], b"", b"three"]);
+        assert!(take_message(&mut BytesMut::from(&[1, 0, 0, 0, 0][..])).is_err());
+    }
+
+    #[test]
+    fn credential_headers_are_forwarded() {
+        let mut headers = HeaderMap::new();
+        headers.insert(AUTHORIZATION, HeaderValue::from_static("token"));
+        headers.insert("grpc-metadata-hasleader", HeaderValue::from_static("true"));
+        headers.insert("cookie", HeaderValue::from_static("x"));
+        let metadata = grpc_metadata(&headers);
+        assert_eq!(metadata.get(AUTHORIZATION).unwrap(), "token");
+        assert_eq!(metadata.get("hasleader").unwrap(), "true");
+        assert!(metadata.get("cookie").is_none());
+    }
+}

@@ -1,0 +1,259 @@
+//! The Lease service.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use concur_kv::{Answer, Command, KvError, LeaseId, Query, Reply};
+use concur_proto::etcdserverpb as pb;
+use concur_proto::etcdserverpb::lease_server::Lease;
+use tokio_stream::Stream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{Caller, Etcd, check_client_version, errors, requires_leader, unexpected_reply};
+use crate::metrics::{Call, CountedStream};
+use concur_kv_service::auth::Credentials;
+use concur_node::handle::Level;
+
+/// The number of random ids to try if they collide with existing leases.
+const ID_ATTEMPTS_MAX: usize = 4;
+
+/// The maximum number of leases renewed by one command.
+const RENEWALS_MAX: usize = 1024;
+
+#[tonic::async_trait]
+impl Lease for Etcd {
+    type LeaseKeepAliveStream = CountedStream<KeepAliveStream>;
+
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        self.metrics.count(Call::LeaseGrant, self.do_grant(request)).await
+    }
+
+    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        self.metrics.count(Call::LeaseRevoke, self.do_revoke(request)).await
+    }
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        self.metrics.count_stream(Call::LeaseKeepAlive, self.do_keep_alive(request)).await
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        self.metrics.count(Call::LeaseTimeToLive, self.do_time_to_live(request)).await
+    }
+
+    async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        self.metrics.count(Call::LeaseLeases, self.do_leases(request)).await
+    }
+}
+
+impl Etcd {
+    async fn do_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        let caller = self.caller(Call::LeaseGrant, &request).await?;
+        self.grant(request.into_inner(), &caller).await.map(Response::new)
+    }
+
+    pub(super) async fn grant(&self, request: pb::LeaseGrantRequest, caller: &Caller) -> Result<pb::LeaseGrantResponse, Status> {
+        let ttl_s = request.ttl.max(self.limits.lease_ttl_s_min);
+        let mut attempts = 0;
+        loop {
+            let id = LeaseId(if request.id == 0 { random_id() } else { request.id });
+            attempts += 1;
+            match self.execute(Command::LeaseGrant { id, ttl_s }, caller).await {
+                Ok(Reply::LeaseGranted { revision, id, ttl_s }) => {
+                    let header = self.header(revision);
+                    return Ok(pb::LeaseGrantResponse { header, id: id.0, ttl: ttl_s, error: String::new() });
+                }
+                Ok(_) => return Err(unexpected_reply()),
+                Err(status) if request.id == 0 && attempts < ID_ATTEMPTS_MAX && is_error(&status, KvError::LeaseExists) => {}
+                Err(status) => return Err(status),
+            }
+        }
+    }
+
+    async fn do_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        let caller = self.caller(Call::LeaseRevoke, &request).await?;
+        let id = LeaseId(request.into_inner().id);
+        match self.execute(Command::LeaseRevoke { id }, &caller).await? {
+            Reply::Done { revision } => Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(revision) })),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Batches renewals: all pending requests go into one command, and those that arrive meanwhile into the next. The stream needs no task.
+    async fn do_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
+        check_client_version(request.metadata())?;
+        let leader_lost = requires_leader(request.metadata()).then(|| {
+            let state = self.store.serving_state().clone();
+            Box::pin(async move { state.leader_lost().await }) as Pin<Box<dyn Future<Output = ()> + Send>>
+        });
+        let credentials = Arc::new(concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
+        let (etcd, requests) = (self.clone(), request.into_inner());
+        Ok(Response::new(KeepAliveStream {
+            etcd,
+            credentials,
+            leader_lost,
+            requests,
+            ended: None,
+            renewing: None,
+            responses: VecDeque::new(),
+        }))
+    }
+
+    async fn renew(self, ids: Vec<LeaseId>, credentials: Arc<Credentials>) -> RenewOutcome {
+        let mut renewed = self.renew_batch(&ids, &credentials).await;
+        if renewed.1.as_ref().is_some_and(|error| ids.len() > 1 && is_error(error, KvError::PermissionDenied)) {
+            // Renew one by one, so that the leases before the denied one still succeed.
+            renewed = (VecDeque::new(), None);
+            for id in &ids {
+                let (response, error) = self.renew_batch(std::slice::from_ref(id), &credentials).await;
+                renewed.0.extend(response);
+                renewed.1 = error;
+                if renewed.1.is_some() {
+                    break;
+                }
+            }
+        }
+        renewed
+    }
+
+    async fn renew_batch(&self, ids: &[LeaseId], credentials: &Credentials) -> RenewOutcome {
+        match self.try_renew(ids, credentials).await {
+            Ok(answers) => (answers, None),
+            Err(status) => (VecDeque::new(), Some(status)),
+        }
+    }
+
+    async fn try_renew(&self, ids: &[LeaseId], credentials: &Credentials) -> Result<RenewResponses, Status> {
+        let caller = self.reauthenticate(Call::LeaseKeepAlive, credentials).await?;
+        match self.execute(Command::LeaseRenew { ids: ids.to_vec() }, &caller).await? {
+            Reply::LeasesRenewed { revision, ttls_s } if ttls_s.len() == ids.len() => {
+                let header = self.header(revision);
+                let response = |(id, ttl): (&LeaseId, i64)| pb::LeaseKeepAliveResponse { header, id: id.0, ttl };
+                Ok(ids.iter().zip(ttls_s).map(response).collect())
+            }
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    async fn do_time_to_live(&self, request: Request<pb::LeaseTimeToLiveRequest>) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        let caller = self.caller(Call::LeaseTimeToLive, &request).await?;
+        let request = request.into_inner();
+        let query = Query::LeaseTimeToLive { id: LeaseId(request.id), keys: request.keys, now_ms: now_ms() };
+        match self.query(query, Level::Strong, &caller).await? {
+            Answer::Lease(lease) => Ok(Response::new(pb::LeaseTimeToLiveResponse {
+                header: self.header(lease.revision),
+                id: request.id,
+                ttl: lease.ttl_s,
+                granted_ttl: lease.granted_ttl_s,
+                keys: lease.keys,
+            })),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    async fn do_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        let caller = self.caller(Call::LeaseLeases, &request).await?;
+        match self.query(Query::Leases, Level::Strong, &caller).await? {
+            Answer::Leases { revision, ids } => Ok(Response::new(pb::LeaseLeasesResponse {
+                header: self.header(revision),
+                leases: ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect(),
+            })),
+            _ => Err(unexpected_reply()),
+        }
+    }
+}
+
+type RenewResponses = VecDeque<pb::LeaseKeepAliveResponse>;
+
+/// The responses, and the error that ends the stream after them, if any.
+type RenewOutcome = (RenewResponses, Option<Status>);
+
+/// The response stream of `LeaseKeepAlive`.
+pub struct KeepAliveStream {
+    etcd: Etcd,
+    credentials: Arc<Credentials>,
+    /// Completes when the client requires a leader and none has been known for a while.
+    leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    requests: Streaming<pb::LeaseKeepAliveRequest>,
+    /// Set when the request stream has ended, with its error if there was one.
+    ended: Option<Option<Status>>,
+    renewing: Option<Pin<Box<dyn Future<Output = RenewOutcome> + Send>>>,
+    responses: RenewResponses,
+}
+
+impl Stream for KeepAliveStream {
+    type Item = Result<pb::LeaseKeepAliveResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(response) = self.responses.pop_front() {
+                return Poll::Ready(Some(Ok(response)));
+            }
+            if self.leader_lost.as_mut().is_some_and(|orphaned| orphaned.as_mut().poll(cx).is_ready()) {
+                (self.leader_lost, self.renewing, self.ended) = (None, None, Some(Some(errors::NO_LEADER.into())));
+            }
+            if let Some(renewing) = &mut self.renewing {
+                let renewed = std::task::ready!(renewing.as_mut().poll(cx));
+                self.renewing = None;
+                let (answers, error) = renewed;
+                self.responses = answers;
+                if error.is_some() {
+                    self.ended = Some(error);
+                }
+                continue;
+            }
+            let ids = self.drain_requests(cx);
+            if !ids.is_empty() {
+                self.renewing = Some(Box::pin(self.etcd.clone().renew(ids, self.credentials.clone())));
+                continue;
+            }
+            return match &mut self.ended {
+                None => Poll::Pending,
+                Some(end_error) => Poll::Ready(end_error.take().map(Err)),
+            };
+        }
+    }
+}
+
+impl KeepAliveStream {
+    /// Takes the lease ids of all pending requests.
+    fn drain_requests(&mut self, cx: &mut Context<'_>) -> Vec<LeaseId> {
+        let mut ids = Vec::new();
+        while ids.len() < RENEWALS_MAX && self.ended.is_none() {
+            match Pin::new(&mut self.requests).poll_next(cx) {
+                Poll::Ready(Some(Ok(asked))) => ids.push(LeaseId(asked.id)),
+                Poll::Ready(Some(Err(status))) => self.ended = Some(Some(errors::translate_decode_error(status))),
+                Poll::Ready(None) => self.ended = Some(None),
+                Poll::Pending => break,
+            }
+        }
+        ids
+    }
+}
+
+fn is_error(status: &Status, error: KvError) -> bool {
+    status.message() == error.text()
+}
+
+/// A random positive id.
+fn random_id() -> i64 {
+    loop {
+        let id = (RandomState::new().build_hasher().finish() >> 1) as i64;
+        if id != 0 {
+            return id;
+        }
+    }
+}
+
+fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,309 @@
+//! The frontend for etcd's v3 API.
+//!
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable.
+//!
+//! One [`Etcd`] value implements every service, with one module per service. A request is converted to a store command or query (`convert`)
+//! and sent through the [`StoreHandle`]. The result is converted to the response, whose header has the reply's revision and the leader's
+//! term. Errors have the codes and texts that etcd's clients compare ([`errors`]).
+//!
+//! Reads are linearizable unless the request is marked serializable. A transaction without writes is served as a read.
+//!
+//! Every handler starts with `Etcd::caller`, which identifies the caller and checks the call's requirement (`access`). The store cannot be
+//! reached without a caller. The store checks key permissions when it applies the command or serves the read.
+//!
+//! A downgrade is validated as in etcd and then rejected, because there is no older version to downgrade to.
+
+mod access;
+mod admin_http;
+mod auth;
+mod cluster;
+mod convert;
+mod election;
+pub mod errors;
+pub mod frontend;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzzing;
+mod gateway;
+mod health;
+mod kv;
+mod large_range;
+mod lease;
+mod lock;
+mod maintenance;
+pub mod metrics;
+mod read_levels;
+mod snapshot;
+mod split_txn;
+pub mod storage_format;
+mod unary;
+mod wait_queue;
+mod watch;
+
+pub use admin_http::AdminService;
+use concur_kv_grpc::RangeReader;
+use concur_kv_service::ETCD_VERSION;
+use concur_kv_service::{alarm_name, full_read_footprint};
+use concur_node::Identity;
+use concur_node::monitor::Monitor;
+pub(crate) use convert::key_value;
+pub(crate) use errors::{kv_error, oversized_status, refusal_status};
+pub(crate) use large_range::LargeRange;
+pub use split_txn::SPLIT_TXN_OPS_MAX;
+pub(crate) use watch::serve_watch;
+
+use crate::metrics::Metrics;
+use bytes::Bytes;
+use concur_core::{Footprint, Wire};
+use concur_kv::{ANSWER_BYTES_MAX, Account, Answer, Command, Oversized, Query, Reply, Revision};
+use concur_kv_service::StoreHandle;
+use concur_kv_service::auth::Authenticator;
+use concur_node::handle::Level;
+use concur_proto::etcdserverpb::ResponseHeader;
+use http::{HeaderMap, HeaderValue};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+/// Limits on requests to etcd's API.
+#[derive(Debug, Clone)]
+pub struct EtcdLimits {
+    /// The largest command. The default is 1.5 MiB, as in etcd.
+    pub request_bytes_max: usize,
+    /// How much a gRPC message may exceed `request_bytes_max`.
+    pub request_overhead_bytes: usize,
+    /// The request timeout, unless the client's deadline is shorter.
+    pub request_time_max: Duration,
+    /// The maximum number of operations in each list of a transaction.
+    pub txn_ops_max: usize,
+    /// The minimum lease TTL: one and a half election timeouts, rounded up.
+    pub lease_ttl_s_min: i64,
+    /// The target size of a chunk of a streamed range.
+    pub range_chunk_bytes: usize,
+}
+
+impl Default for EtcdLimits {
+    fn default() -> Self {
+        Self {
+            request_bytes_max: 3 << 19,
+            request_overhead_bytes: 512 << 10,
+            request_time_max: Duration::from_secs(7),
+            txn_ops_max: concur_kv::TXN_OPS_MAX,
+            lease_ttl_s_min: 2,
+            range_chunk_bytes: 512 << 10,
+        }
+    }
+}
+
+/// etcd's API over one namespace.
+#[derive(Debug, Clone)]
+pub struct Etcd {
+    pub(crate) store: StoreHandle,
+    /// The store's namespace.
+    pub(crate) namespace: Arc<str>,
+    /// The metrics and health of the node and its other namespaces.
+    pub(crate) monitor: Monitor,
+    /// The ids at startup; see [`Etcd::identity`].
+    identity: Identity,
+    pub(crate) limits: EtcdLimits,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Limits concurrent snapshot streams.
+    snapshot_permits: Arc<Semaphore>,
+    pub(crate) authenticator: Arc<Authenticator>,
+}
+
+/// Each snapshot takes a thread, and keeps the engine from reusing its pages.
+const SNAPSHOTS_MAX: usize = 2;
+
+impl Etcd {
+    /// Creates the API for a store.
+    pub fn new(namespace: &str, store: StoreHandle, identity: Identity, limits: EtcdLimits, monitor: Monitor) -> Self {
+        Self {
+            store,
+            namespace: namespace.into(),
+            monitor,
+            identity,
+            limits,
+            metrics: Arc::new(Metrics::new(identity)),
+            snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            authenticator: Arc::default(),
+        }
+    }
+
+    /// Replaces the default authenticator.
+    pub fn with_authenticator(self, authenticator: Arc<Authenticator>) -> Self {
+        Self { authenticator, ..self }
+    }
+
+    /// The metrics of this API.
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// The ids of the cluster and of this member.
+    pub(crate) fn identity(&self) -> Identity {
+        self.store.serving_state().identity().unwrap_or(self.identity)
+    }
+
+    /// The largest message accepted from a client.
+    pub(crate) fn message_bytes_max(&self) -> usize {
+        self.limits.request_bytes_max + self.limits.request_overhead_bytes
+    }
+
+    fn execute(&self, command: Command, caller: &Caller) -> impl Future<Output = Result<Reply, Status>> + Send {
+        // Encode eagerly, so that the future of every call stays small.
+        let (bytes, changes_users) = (self.encode(&command, caller), matches!(command, Command::Auth(_)));
+        async move {
+            let bytes = bytes?;
+            let reply = self.store.execute(bytes, caller.deadline).await.map_err(refusal_status)?;
+            if changes_users {
+                Box::pin(self.refresh_auth_cache(caller)).await;
+            }
+            match Reply::from_bytes(&reply) {
+                Ok(Reply::Refused(error)) => Err(kv_error(error)),
+                Ok(reply) => Ok(reply),
+                Err(_) => Err(Oversized::in_reply(&reply)
+                    .map_or_else(|| Status::internal("concur: cannot decode the store's reply"), oversized_status)),
+            }
+        }
+    }
+
+    fn encode(&self, command: &Command, caller: &Caller) -> Result<Bytes, Status> {
+        concur_kv::check(command, self.limits.txn_ops_max).map_err(kv_error)?;
+        let bytes = command.to_bytes_as(&caller.asker);
+        if bytes.len() > self.limits.request_bytes_max { Err(errors::REQUEST_TOO_LARGE.into()) } else { Ok(bytes) }
+    }
+
+    /// Publishes an auth change to all frontends before its client gets the response. The driver publishes only at the end of its loop
+    /// iteration, and another thread may receive that client's next request before then.
+    async fn refresh_auth_cache(&self, caller: &Caller) {
+        let state = self.store.serving_state().clone();
+        // The change is already applied, even if the node rejects this read.
+        let _ = self.read(Level::Eventual, full_read_footprint(), caller, move |kv| state.auth().observe(kv.auth())).await;
+    }
+
+    async fn query(&self, query: Query, level: Level, caller: &Caller) -> Result<Answer, Status> {
+        self.query_within(query, ANSWER_BYTES_MAX, level, caller).await?.map_err(oversized_status)
+    }
+
+    async fn query_within(
+        &self,
+        query: Query,
+        bytes_max: usize,
+        level: Level,
+        caller: &Caller,
+    ) -> Result<Result<Answer, Oversized>, Status> {
+        let asker = caller.asker.clone();
+        match self.read(level, full_read_footprint(), caller, move |kv| kv.answer_within(&asker, &query, bytes_max)).await? {
+            Ok(Answer::Refused(error)) => Err(kv_error(error)),
+            answer => Ok(answer),
+        }
+    }
+
+    async fn read<T, F>(&self, level: Level, footprint: Footprint, caller: &Caller, read_fn: F) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: FnOnce(&concur_kv::Kv) -> T + Send + 'static,
+    {
+        self.store.read(level, footprint, caller.deadline, read_fn).await.map_err(refusal_status)
+    }
+
+    fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        let Identity { cluster, member } = self.identity();
+        Some(ResponseHeader { cluster_id: cluster, member_id: member, revision: revision.0, raft_term: self.store.serving_state().term() })
+    }
+
+    /// The header of a response that does not involve the store.
+    fn header_without_revision(&self) -> Option<ResponseHeader> {
+        self.header(Revision(0))
+    }
+
+    /// Computes a request's deadline from its metadata. Rejects a request that requires a leader while none is known.
+    fn deadline(&self, metadata: &MetadataMap) -> Result<Instant, Status> {
+        check_client_version(metadata)?;
+        if requires_leader(metadata) && self.store.serving_state().leader() == 0 {
+            return Err(errors::NO_LEADER.into());
+        }
+        let client_timeout = find_header(metadata.as_ref(), "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
+        let wait = client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_time_max);
+        Ok(Instant::now() + wait)
+    }
+}
+
+/// A request's user and deadline.
+struct Caller {
+    deadline: Instant,
+    asker: Account,
+}
+
+/// The first header with this name. Requests have so few headers that a linear search is faster than hashing the name.
+fn find_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
+    headers.iter().find_map(|(key, value)| (key.as_str() == name).then_some(value))
+}
+
+/// Rejects a `client-api-version` that is not UTF-8.
+fn check_client_version(metadata: &MetadataMap) -> Result<(), Status> {
+    match find_header(metadata.as_ref(), "client-api-version") {
+        Some(version) if std::str::from_utf8(version.as_bytes()).is_err() => Err(errors::INVALID_CLIENT_API_VERSION.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a request must fail while no leader is known. Such a stream is ended after a while without a leader.
+pub(crate) fn requires_leader(metadata: &MetadataMap) -> bool {
+    find_header(metadata.as_ref(), "hasleader").is_some_and(|value| value.as_bytes() == b"true")
+}
+
+/// Parses a gRPC timeout: at most eight digits and a unit.
+fn parse_timeout(text: &[u8]) -> Option<Duration> {
+    let (unit, digits) = text.split_last()?;
+    if digits.is_empty() || digits.len() > 8 {
+        return None;
+    }
+    let count: u64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
+    Some(match unit {
+        b'H' => Duration::from_secs(count * 3600),
+        b'M' => Duration::from_secs(count * 60),
+        b'S' => Duration::from_secs(count),
+        b'm' => Duration::from_millis(count),
+        b'u' => Duration::from_micros(count),
+        b'n' => Duration::from_nanos(count),
+        _ => return None,
+    })
+}
+
+/// The status for a reply of the wrong type, which means that the store and this frontend disagree.
+fn unexpected_reply() -> Status {
+    Status::internal("concur: the store returned an unexpected type of reply")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_kv::KvError;
+
+    #[test]
+    fn grpc_timeout_header_is_parsed() {
+        for (text, millis) in [("5S", 5000), ("250m", 250), ("2M", 120_000), ("1H", 3_600_000), ("4000u", 4), ("99999999n", 99)] {
+            assert_eq!(parse_timeout(text.as_bytes()).map(|t| t.as_millis()), Some(millis), "{text}");
+        }
+        for text in ["", "S", "5", "5s", "123456789S", "-1S", "1.5S"] {
+            assert_eq!(parse_timeout(text.as_bytes()), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn store_errors_match_the_etcd_error_table() {
+        for error in KvError::ALL {
+            let status = kv_error(error);
+            if status.message().starts_with("etcdserver: ") {
+                assert!(
+                    errors::ALL.iter().any(|known| known.code == status.code() && known.text == status.message()),
+                    "{status:?} is not in the table"
+                );
+            }
+        }
+    }
+}

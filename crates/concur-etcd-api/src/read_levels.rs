@@ -1,0 +1,89 @@
+//! Concur's additional read levels for etcd clients. The request metadata selects a level, and the response metadata returns a read token.
+//!
+//! | metadata | in a request | in its response |
+//! | --- | --- | --- |
+//! | `concur-level` | `bounded=2s`, `causal`, `monotonic`, `read-your-writes`, … | the level served |
+//! | `concur-token` | the token from an earlier response | that token, extended to cover this response |
+//!
+//! Only the KV service uses these headers, and transactions use only the token. The member waits until its state satisfies the level,
+//! reads, and then reports its applied position. A token may therefore cover slightly more than the response, but never less.
+
+use super::errors::token_refusal_status;
+use super::{Caller, Etcd, find_header, refusal_status};
+use concur_core::{Freshness, ReadToken};
+use concur_node::handle::TokenRequest;
+use http::HeaderValue;
+use std::time::Instant;
+use tonic::metadata::MetadataMap;
+use tonic::{Response, Status};
+
+const LEVEL_HEADER: &str = "concur-level";
+const TOKEN_HEADER: &str = "concur-token";
+
+/// The read level and read token in a request's metadata.
+pub(super) struct ReadMetadata {
+    level: Option<Freshness>,
+    token: ReadToken,
+}
+
+impl ReadMetadata {
+    /// Returns `None` if the metadata has neither a level nor a token.
+    pub(super) fn from_metadata(metadata: &MetadataMap) -> Result<Option<Self>, Status> {
+        let (level, token) = (find_header(metadata.as_ref(), LEVEL_HEADER), find_header(metadata.as_ref(), TOKEN_HEADER));
+        if level.is_none() && token.is_none() {
+            return Ok(None);
+        }
+        let level = level.map(|level| {
+            parse_header(level, "concur-level: expected one of strong, bounded=2s, causal, monotonic, read-your-writes, eventual")
+        });
+        let token = token.map(|token| parse_header(token, "concur-token: the token is damaged; send it back unmodified"));
+        Ok(Some(Self { level: level.transpose()?, token: token.transpose()?.unwrap_or_default() }))
+    }
+
+    /// The requested read level.
+    pub(super) fn level(&self) -> Option<Freshness> {
+        self.level
+    }
+}
+
+fn parse_header<T: std::str::FromStr>(value: &HeaderValue, error_message: &str) -> Result<T, Status> {
+    let parsed = value.to_str().ok().and_then(|text| text.parse().ok());
+    parsed.ok_or_else(|| Status::invalid_argument(error_message))
+}
+
+impl Etcd {
+    /// Waits until this member has applied enough for a read at this level. A strong read waits in the read itself.
+    pub(super) async fn wait_for_level(&self, read_metadata: &ReadMetadata, level: Freshness, caller: &Caller) -> Result<(), Status> {
+        if level == Freshness::Strong || (level.uses_token() && read_metadata.token.is_empty()) {
+            return Ok(());
+        }
+        self.token_request(read_metadata.token.clone(), TokenRequest::Wait { level }, caller).await.map(|_| ())
+    }
+
+    /// Adds the served level to the response, and a token that covers all of the client's reads and writes so far.
+    pub(super) async fn attach_token<T>(
+        &self,
+        read_metadata: ReadMetadata,
+        level: Freshness,
+        is_write: bool,
+        caller: &Caller,
+        mut response: Response<T>,
+    ) -> Result<Response<T>, Status> {
+        let token = self.token_request(read_metadata.token, TokenRequest::Refresh { is_write }, caller).await?;
+        for (name, text) in [(LEVEL_HEADER, level.to_string()), (TOKEN_HEADER, token.to_string())] {
+            if let Ok(value) = text.parse() {
+                response.metadata_mut().insert(name, value);
+            }
+        }
+        Ok(response)
+    }
+
+    async fn token_request(&self, token: ReadToken, operation: TokenRequest, caller: &Caller) -> Result<ReadToken, Status> {
+        let timeout = caller.deadline.saturating_duration_since(Instant::now());
+        // Boxed, so that calls without a token have small futures.
+        let response = Box::pin(self.store.with_token(token, operation, timeout)).await;
+        response
+            .map(|(_, token)| token)
+            .map_err(|reason| token_refusal_status(reason, |reason| refusal_status(self.store.to_store_error(reason))))
+    }
+}

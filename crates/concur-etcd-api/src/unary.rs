@@ -1,0 +1,102 @@
+//! The fast path for Range, Put, DeleteRange and Txn, which bypasses the generated services.
+//!
+//! Nearly every such request is one small uncompressed message. The connection's task decodes it in place, calls the same handler as the
+//! generated service (`kv`), and encodes the response into a buffer of the exact size. Both paths therefore share validation, auth,
+//! metadata and metrics.
+//!
+//! All other requests go to the generated service unchanged: gzip, messages that span frames, malformed framing, and calls that must wait
+//! for startup. Only that path needs the request memory budget and the size limit errors.
+
+use std::future::poll_fn;
+use std::pin::pin;
+
+use concur_proto::etcdserverpb as pb;
+use prost::Message;
+use tonic::body::Body;
+use tonic::{Request, Response, Status};
+
+use super::errors::translate_decode_error;
+use super::frontend::EtcdFrontend;
+use super::{Etcd, LargeRange, find_header};
+use crate::metrics::Call;
+use concur_http::{CallFuture, Http2Service, RequestBody, Responder, is_grpc};
+
+impl Http2Service for EtcdFrontend {
+    fn start_call(&self, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
+        let is_plain = is_grpc(&request) && find_header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding == "identity");
+        let use_fast_path = is_plain && !self.etcd().store.serving_state().holds_clients();
+        match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| use_fast_path) {
+            Some("Range") => Some(serve_unary::<pb::RangeRequest>(self, request, responder)),
+            Some("Put") => Some(serve_unary::<pb::PutRequest>(self, request, responder)),
+            Some("DeleteRange") => Some(serve_unary::<pb::DeleteRangeRequest>(self, request, responder)),
+            Some("Txn") => Some(serve_unary::<pb::TxnRequest>(self, request, responder)),
+            _ => {
+                responder.spawn(self.route(request.map(Body::new)));
+                None
+            }
+        }
+    }
+}
+
+fn serve_unary<Q: Unary>(frontend: &EtcdFrontend, mut request: http::Request<RequestBody>, mut responder: Responder) -> CallFuture<'_> {
+    Box::pin(async move {
+        let etcd = frontend.etcd();
+        let message = poll_fn(|cx| request.body_mut().poll_message(cx, etcd.message_bytes_max())).await;
+        let message = match message.map(Q::decode) {
+            Some(Ok(message)) => message,
+            Some(Err(error)) => return responder.send_error(translate_decode_error(Status::internal(error.to_string()))),
+            None => return responder.spawn(frontend.route(request.map(Body::new))),
+        };
+        let head = Request::from_http(request.map(drop));
+        let start = etcd.metrics.record_start(Q::CALL);
+        let Some(result) = responder.unless_cancelled(pin!(message.run(etcd, &head))).await else { return };
+        etcd.metrics.record_response(Q::CALL, start, &result);
+        match result {
+            Ok(result) => respond(responder, head, result),
+            Err(status) => responder.send_error(status),
+        }
+    })
+}
+
+fn respond(responder: Responder, head: Request<()>, result: Response<impl Message>) {
+    let (metadata, message, mut extensions) = result.into_parts();
+    let mut metadata = metadata.into_headers();
+    if metadata.is_empty() {
+        // Reuse the request's header allocation for the response.
+        metadata = head.into_parts().0.into_headers();
+        metadata.clear();
+    }
+    match extensions.remove::<LargeRange>().map(LargeRange::into_grpc) {
+        None => responder.send_message(metadata, &message),
+        Some(Ok(body)) => responder.send_grpc_body(metadata, body),
+        Some(Err(status)) => responder.send_error(status),
+    }
+}
+
+/// A request type that the fast path serves.
+trait Unary: Message + Default + 'static {
+    const CALL: Call;
+    type Answer: Message;
+
+    fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send;
+}
+
+macro_rules! unary {
+    ($($call:ident: $run:ident($request:ident) -> $answer:ident;)*) => {$(
+        impl Unary for pb::$request {
+            const CALL: Call = Call::$call;
+            type Answer = pb::$answer;
+
+            fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<pb::$answer>, Status>> + Send {
+                etcd.$run(head, self)
+            }
+        }
+    )*};
+}
+
+unary! {
+    Range: do_range(RangeRequest) -> RangeResponse;
+    Put: do_put(PutRequest) -> PutResponse;
+    DeleteRange: do_delete(DeleteRangeRequest) -> DeleteRangeResponse;
+    Txn: do_txn(TxnRequest) -> TxnResponse;
+}

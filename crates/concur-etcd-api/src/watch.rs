@@ -1,0 +1,248 @@
+//! The Watch service.
+//!
+//! One task reads a stream's requests and passes them to the [hub](crate::watch). The responses come from a queue that the hub fills, and
+//! each change is encoded once for all its watchers. A client that half-closes the stream keeps its watches. The stream ends when the
+//! client disconnects or the hub ends it.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use concur_proto::etcdserverpb::watch_create_request::FilterType;
+use concur_proto::etcdserverpb::watch_request::RequestUnion;
+use concur_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest as PbRequest, WatchResponse};
+use concur_proto::mvccpb;
+use concur_proto::mvccpb::event::EventType;
+use http::Request as HttpRequest;
+use prost::Message;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio_stream::Stream;
+use tonic::body::Body;
+use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf, Encoder};
+use tonic::server::{Grpc, StreamingService};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{Etcd, Identity, check_client_version, errors, key_value, refusal_status, requires_leader};
+use crate::metrics::{Call, CountedStream};
+use concur_http::ResponseFuture;
+use concur_kv_service::auth::Credentials;
+use concur_kv_service::watch::{
+    self, Backlog, Change, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue,
+};
+
+/// The maximum number of responses queued for one stream.
+const RESPONSES_MAX: usize = 256;
+
+/// The maximum total size of the responses queued for one stream.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// Serves one watch stream.
+pub(crate) fn serve_watch(etcd: Etcd, request: HttpRequest<Body>) -> ResponseFuture {
+    let bytes_max = etcd.message_bytes_max();
+    Box::pin(async move {
+        let mut grpc = Grpc::new(WatchCodec(etcd.identity())).apply_max_message_size_config(Some(bytes_max), None);
+        grpc = grpc.apply_compression_config(accepts_gzip(), EnabledCompressionEncodings::default());
+        Ok(grpc.streaming(WatchService(etcd), request).await)
+    })
+}
+
+fn accepts_gzip() -> EnabledCompressionEncodings {
+    let mut encodings = EnabledCompressionEncodings::default();
+    encodings.enable(CompressionEncoding::Gzip);
+    encodings
+}
+
+struct WatchService(Etcd);
+
+impl StreamingService<PbRequest> for WatchService {
+    type Response = watch::Response;
+    type ResponseStream = CountedStream<WatchResponseStream>;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<CountedStream<WatchResponseStream>>, Status>> + Send>>;
+
+    fn call(&mut self, request: Request<Streaming<PbRequest>>) -> Self::Future {
+        let etcd = self.0.clone();
+        Box::pin(async move { etcd.metrics.count_stream(Call::Watch, etcd.do_watch(request)).await })
+    }
+}
+
+impl Etcd {
+    async fn do_watch(&self, request: Request<Streaming<PbRequest>>) -> Result<Response<WatchResponseStream>, Status> {
+        let needs_leader = requires_leader(request.metadata());
+        check_client_version(request.metadata())?;
+        let stream = StreamId::next();
+        let (sender, inlet) = queue(self.store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+        let open = WatchRequest { stream, action: WatchAction::Open { sender, needs_leader } };
+        self.store.watch(open).await.map_err(refusal_status)?;
+        let credentials = concur_kv_grpc::credentials_from(request.metadata(), request.extensions());
+        tokio::spawn(self.clone().read_requests(stream, credentials, request.into_inner(), inlet.backlog()));
+        Ok(Response::new(WatchResponseStream(inlet)))
+    }
+
+    async fn read_requests(self, stream: StreamId, credentials: Credentials, mut requests: Streaming<PbRequest>, mut backlog: Backlog) {
+        loop {
+            // Apply backpressure until the client has read its responses.
+            if backlog.wait_for(|is_long| !is_long).await.is_err() {
+                return;
+            }
+            let request = match requests.message().await {
+                Ok(Some(request)) => request,
+                Ok(None) => return,
+                // The client disconnected or sent an undecodable message.
+                Err(status) => {
+                    let status = errors::translate_decode_error(status);
+                    let action = WatchAction::Fail(watch::StreamEndReason::InvalidRequest {
+                        code: status.code() as i32,
+                        message: status.message().to_owned(),
+                    });
+                    let _ = self.store.watch(WatchRequest { stream, action }).await;
+                    return;
+                }
+            };
+            let action = match request.request_union {
+                Some(RequestUnion::CreateRequest(create)) => match self.reauthenticate(Call::Watch, &credentials).await {
+                    Ok(caller) => WatchAction::Create(WatchSpec { caller: caller.asker, ..convert_create(create) }),
+                    Err(status) => {
+                        WatchAction::Create(WatchSpec { auth_error: Some(errors::format_cancel_reason(&status)), ..convert_create(create) })
+                    }
+                },
+                Some(RequestUnion::CancelRequest(cancel)) => WatchAction::Cancel(cancel.watch_id),
+                Some(RequestUnion::ProgressRequest(_)) => WatchAction::Progress,
+                None => continue,
+            };
+            if self.store.watch(WatchRequest { stream, action }).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+fn convert_create(create: WatchCreateRequest) -> WatchSpec {
+    let filters = |kind: FilterType| create.filters.contains(&(kind as i32));
+    WatchSpec {
+        no_put: filters(FilterType::Noput),
+        no_delete: filters(FilterType::Nodelete),
+        id: create.watch_id,
+        key: create.key,
+        range_end: create.range_end,
+        start: create.start_revision,
+        prev_kv: create.prev_kv,
+        fragment: create.fragment,
+        progress_notify: create.progress_notify,
+        ..WatchSpec::default()
+    }
+}
+
+/// A stream's responses, ending with a status that etcd's clients recognise.
+#[derive(Debug)]
+struct WatchResponseStream(ResponseReceiver);
+
+impl Stream for WatchResponseStream {
+    type Item = Result<watch::Response, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.0).poll_next(cx).map(|item| item.map(|item| item.map_err(errors::watch_end_status)))
+    }
+}
+
+/// Converts a response, without its events.
+fn response_head(identity: Identity, response: &watch::Response) -> WatchResponse {
+    let header = ResponseHeader {
+        cluster_id: identity.cluster,
+        member_id: identity.member,
+        revision: response.revision.0,
+        raft_term: response.term,
+    };
+    let head = WatchResponse { header: Some(header), watch_id: response.watch, ..WatchResponse::default() };
+    match &response.kind {
+        ResponseKind::Created => WatchResponse { created: true, ..head },
+        ResponseKind::CreateFailed(reason) => {
+            WatchResponse { created: true, canceled: true, cancel_reason: errors::watch_creation_reason(reason), ..head }
+        }
+        ResponseKind::Cancelled => WatchResponse { canceled: true, ..head },
+        ResponseKind::Aborted(reason) => {
+            // etcd's Go client drops the reason of a watch that was already created.
+            tracing::warn!("a watch is cancelled: {reason}");
+            WatchResponse { canceled: true, cancel_reason: format!("concur: {reason}"), ..head }
+        }
+        ResponseKind::Compacted(oldest) => WatchResponse { canceled: true, compact_revision: oldest.0, ..head },
+        ResponseKind::Changes { more, .. } => WatchResponse { fragment: *more, ..head },
+    }
+}
+
+/// Encodes a change as the `events` field of a response.
+fn encode_event(change: &Change) -> Bytes {
+    let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };
+    let event =
+        mvccpb::Event { r#type: kind as i32, kv: Some(key_value(change.key_value())), prev_kv: change.previous().cloned().map(key_value) };
+    let mut out = BytesMut::with_capacity(event.encoded_len() + 8);
+    const FIELD: u32 = 11;
+    prost::encoding::message::encode(FIELD, &event, &mut out);
+    out.freeze()
+}
+
+/// Encodes a response. Concatenated protobuf encodings merge, so the per-watcher head is followed by the shared, pre-encoded events.
+fn encode_response(identity: Identity, response: &watch::Response, out: &mut impl BufMut) {
+    out.put_slice(&response_head(identity, response).encode_to_vec());
+    if let ResponseKind::Changes { changes, .. } = &response.kind {
+        changes.iter().for_each(|change| out.put_slice(change.encoded(encode_event)));
+    }
+}
+
+/// A codec that decodes requests normally and reuses pre-encoded events in responses.
+#[derive(Debug, Clone, Copy)]
+struct WatchCodec(Identity);
+
+impl Codec for WatchCodec {
+    type Encode = watch::Response;
+    type Decode = PbRequest;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        *self
+    }
+
+    fn decoder(&mut self) -> Self {
+        *self
+    }
+}
+
+impl Encoder for WatchCodec {
+    type Item = watch::Response;
+    type Error = Status;
+
+    fn encode(&mut self, response: watch::Response, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        encode_response(self.0, &response, out);
+        Ok(())
+    }
+}
+
+impl Decoder for WatchCodec {
+    type Item = PbRequest;
+    type Error = Status;
+
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<PbRequest>, Status> {
+        PbRequest::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_kv::{Command, Config, Kv, Put, Revision};
+
+    #[test]
+    fn concatenated_encoding_decodes_as_one_response() {
+        let mut kv = Kv::new(Config::default());
+        kv.execute(&Command::Put(Put { key: "k".into(), value: "v".into(), ..Put::default() }), 0);
+        let history: Vec<_> = kv.history(Revision(2), Revision(2)).expect("a history").collect();
+        let changes: Vec<_> = history[0].records.iter().map(|record| Change::new(record, None)).collect();
+        let kind = ResponseKind::Changes { changes: [&changes[..], &changes[..]].concat(), more: true };
+        let response = watch::Response { watch: 3, revision: Revision(9), term: 5, kind };
+        let identity = Identity { cluster: 1, member: 2 };
+        let mut out = Vec::new();
+        encode_response(identity, &response, &mut out);
+        let decoded = WatchResponse::decode(&out[..]).expect("a response");
+        let events = decoded.events.iter().map(|event| event.kv.as_ref().map(|kv| (&kv.key[..], &kv.value[..], kv.mod_revision)));
+        assert_eq!(events.collect::<Vec<_>>(), [Some((&b"k"[..], &b"v"[..], 2)); 2]);
+        assert_eq!(WatchResponse { events: Vec::new(), ..decoded }, WatchResponse { fragment: true, ..response_head(identity, &response) });
+    }
+}

@@ -1,0 +1,243 @@
+//! `Listeners` binds a set of addresses and serves them.
+//!
+//! An address is `host:port` or `unix:PATH`, prefixed with `https://` for TLS. As in etcd, `0.0.0.0` means all local addresses, including
+//! IPv6.
+
+use crate::accept::{Listener, SocketFile};
+use crate::interceptor::ConnectionInterceptor;
+use crate::limits::ServeLimits;
+use crate::message::ResponseFuture;
+use crate::metered_stream::TrafficCounters;
+use crate::server::{Dispatch, Socket, serve_with};
+use concur_tls::{ServerTls, TlsError, host_port, is_tls, unix_path};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use rustix::net::{AddressFamily, SocketType, sockopt};
+use rustix::process::{Resource, getrlimit};
+use std::convert::Infallible;
+use std::io::{Error, ErrorKind};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::body::Body;
+use tower_service::Service;
+
+/// The length of the accept queue. The kernel may be configured to cap it.
+const BACKLOG: i32 = 4096;
+/// The idle time before TCP keepalive probes, and their interval.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+/// File descriptors reserved for the log, the engine, peer connections and diagnostics.
+const FILES_RESERVED: u64 = 512;
+
+/// Why an address cannot be bound.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    /// The address needs TLS, which is not configured.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The operating system rejected the address.
+    #[error("cannot listen on {address}: {source}")]
+    Bind {
+        /// The address.
+        address: String,
+        /// The I/O error.
+        source: Error,
+    },
+}
+
+/// Bound sockets, not yet served.
+#[derive(Debug, Default)]
+pub struct Listeners {
+    sockets: Vec<(BoundSocket, Option<Arc<ServerTls>>)>,
+    dispatch: Dispatch,
+}
+
+#[derive(Debug)]
+enum BoundSocket {
+    Tcp(TcpListener),
+    Unix(UnixListener, SocketFile),
+}
+
+impl Listeners {
+    /// Binds every address: `host:port` or `unix:PATH`, prefixed with `https://` for TLS.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an address cannot be bound, or uses TLS while `tls` is `None`.
+    pub fn bind<'a>(addresses: impl IntoIterator<Item = &'a str>, tls: Option<&Arc<ServerTls>>) -> Result<Self, ListenError> {
+        let mut sockets = Vec::new();
+        for address in addresses {
+            let socket_tls = match (is_tls(address), tls) {
+                (false, _) => None,
+                (true, Some(tls)) => Some(tls.clone()),
+                (true, None) => return Err(TlsError::NoCertificate { address: address.to_owned(), whom: "it", prefix: "" }.into()),
+            };
+            let bound = match unix_path(address) {
+                Some(path) => bind_unix(Path::new(path)),
+                None => bind_port(host_port(address)).map(BoundSocket::Tcp),
+            };
+            sockets.push((bound.map_err(|source| ListenError::Bind { address: address.to_owned(), source })?, socket_tls));
+        }
+        Ok(Self { sockets, dispatch: Dispatch::default() })
+    }
+
+    /// Whether no address is bound.
+    pub fn is_empty(&self) -> bool {
+        self.sockets.is_empty()
+    }
+
+    /// The local addresses of the TCP listeners.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let port = |(socket, _): &(BoundSocket, _)| match socket {
+            BoundSocket::Tcp(listener) => listener.local_addr().ok(),
+            BoundSocket::Unix(..) => None,
+        };
+        self.sockets.iter().filter_map(port).collect()
+    }
+
+    /// Passes each connection to the interceptor before HTTP.
+    pub fn with_interceptor(mut self, interceptor: ConnectionInterceptor) -> Self {
+        self.dispatch.interceptor = interceptor;
+        self
+    }
+
+    /// Serves connections as `dispatch` specifies.
+    pub fn with_dispatch(self, dispatch: Dispatch) -> Self {
+        Self { dispatch, ..self }
+    }
+
+    /// Spawns one task per listener.
+    pub fn serve<S>(
+        self,
+        tasks: &mut JoinSet<()>,
+        service: S,
+        limits: ServeLimits,
+        traffic: &Arc<TrafficCounters>,
+        closed: watch::Receiver<bool>,
+    ) -> std::io::Result<()>
+    where
+        S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
+    {
+        for (socket, tls) in self.sockets {
+            let listener = match socket {
+                BoundSocket::Tcp(listener) => tokio::net::TcpListener::from_std(listener).map(Listener::Tcp),
+                BoundSocket::Unix(listener, file) => {
+                    tokio::net::UnixListener::from_std(listener).map(|listener| Listener::Unix(listener, file))
+                }
+            };
+            let listener = listener?;
+            let socket = Socket { listener, tls, traffic: traffic.clone() };
+            let (service, limits, closed) = (service.clone(), limits.clone(), closed.clone());
+            let dispatch = self.dispatch.clone();
+            tasks.spawn(async move {
+                if let Err(error) = serve_with(socket, dispatch, service, limits, closed).await {
+                    tracing::error!(%error, "a listener failed");
+                }
+            });
+        }
+        Ok(())
+    }
+}
+
+fn bind_port(address: &str) -> std::io::Result<TcpListener> {
+    let mut resolved: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    // Prefer IPv4 for a name such as localhost, because most clients connect there.
+    resolved.sort_by_key(SocketAddr::is_ipv6);
+    let wildcard = resolved.first().filter(|candidate| candidate.is_ipv4() && candidate.ip().is_unspecified());
+    // Fall back to IPv4 if IPv6 is unavailable or its port is in use.
+    let socket =
+        wildcard.and_then(|candidate| bind_dual_stack(candidate.port()).ok()).map_or_else(|| TcpListener::bind(&resolved[..]), Ok)?;
+    socket.set_nonblocking(true)?;
+    set_socket_options(&socket)?;
+    Ok(socket)
+}
+
+/// Binds a port on all IPv4 and IPv6 addresses.
+fn bind_dual_stack(port: u16) -> rustix::io::Result<TcpListener> {
+    #[cfg(not(target_vendor = "apple"))]
+    let socket = rustix::net::socket_with(AddressFamily::INET6, SocketType::STREAM, rustix::net::SocketFlags::CLOEXEC, None)?;
+    // macOS cannot set the flag when it creates the socket.
+    #[cfg(target_vendor = "apple")]
+    let socket = rustix::net::socket(AddressFamily::INET6, SocketType::STREAM, None)?;
+    #[cfg(target_vendor = "apple")]
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    rustix::net::bind(&socket, &SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))?;
+    rustix::net::listen(&socket, BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Binds a Unix socket. A stale socket file is replaced; any other file is left alone.
+fn bind_unix(path: &Path) -> std::io::Result<BoundSocket> {
+    if let Ok(metadata) = path.symlink_metadata() {
+        if !metadata.file_type().is_socket() {
+            return Err(Error::new(ErrorKind::AlreadyExists, "the path exists and is not a socket"));
+        }
+        if UnixStream::connect(path).is_ok() {
+            return Err(ErrorKind::AddrInUse.into());
+        }
+        std::fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    listener.set_nonblocking(true)?;
+    Ok(BoundSocket::Unix(listener, SocketFile(path.to_owned())))
+}
+
+/// Sets the listener's options, which accepted connections inherit.
+fn set_socket_options(socket: &TcpListener) -> rustix::io::Result<()> {
+    rustix::net::listen(socket, BACKLOG)?;
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE)
+}
+
+/// Caps the connections of a client listener by the open file limit, and sets its drain time.
+pub fn client_limits(limits: &ServeLimits, drain_time_max: Duration) -> ServeLimits {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let fd_limit = usize::try_from(files.saturating_sub(FILES_RESERVED).max(files / 2)).unwrap_or(usize::MAX);
+    let connections_max = limits.connections_max.min(fd_limit);
+    if connections_max < limits.connections_max {
+        tracing::warn!(files, connections_max, "the open file limit allows fewer connections than configured");
+    }
+    ServeLimits { connections_max, drain_time_max, ..limits.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpStream;
+
+    #[test]
+    fn wildcard_address_includes_ipv6() {
+        let listeners = Listeners::bind(["0.0.0.0:0"], None).unwrap();
+        let port = listeners.addresses()[0].port();
+        TcpStream::connect(("127.0.0.1", port)).unwrap();
+        if TcpListener::bind("[::1]:0").is_ok() {
+            TcpStream::connect(("::1", port)).unwrap();
+        }
+        let error = Listeners::bind([format!("0.0.0.0:{port}").as_str()], None).unwrap_err();
+        assert!(error.to_string().contains("in use"), "{error}");
+    }
+
+    #[test]
+    fn only_a_stale_socket_file_is_replaced() {
+        let path = std::env::temp_dir().join(format!("concur-listen-{}", std::process::id()));
+        let address = format!("unix:{}", path.display());
+        let bind = || Listeners::bind([address.as_str()], None);
+        drop(UnixListener::bind(&path).unwrap());
+        let bound = bind().unwrap();
+        assert!(bind().unwrap_err().to_string().contains("in use"));
+        drop(bound);
+        assert!(!path.exists());
+        std::fs::write(&path, "kept").unwrap();
+        assert!(bind().unwrap_err().to_string().contains("not a socket"));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "kept");
+        std::fs::remove_file(&path).unwrap();
+    }
+}

@@ -1,0 +1,52 @@
+//! Helpers for requests and responses, shared by the listeners and their services.
+
+use concur_tls::ClientName;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Request, Response, StatusCode};
+use http_body_util::Full;
+use std::convert::Infallible;
+use std::pin::Pin;
+use tonic::body::Body;
+
+/// A boxed response future, as the generated services return it.
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+/// Whether a request is a gRPC call, by its content type.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    request.headers().get(CONTENT_TYPE).is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Builds an HTTP response with a complete body.
+pub fn text_response(status: StatusCode, content_type: &'static str, body: impl Into<bytes::Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::new(body.into())));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// The client's TLS status and certificate name.
+pub(crate) struct ClientInfo {
+    pub(crate) encrypted: bool,
+    pub(crate) name: Option<ClientName>,
+}
+
+impl ClientInfo {
+    pub(crate) fn add_tls_extensions<B>(&self, request: &mut Request<B>) {
+        if self.encrypted {
+            request.extensions_mut().insert(Encrypted);
+        }
+        self.add_client_name(request);
+    }
+
+    pub(crate) fn add_client_name<B>(&self, request: &mut Request<B>) {
+        if let Some(name) = &self.name {
+            request.extensions_mut().insert(name.clone());
+        }
+    }
+}
+
+/// A marker in the extensions of every request that [`serve`](crate::serve) received over TLS.
+#[derive(Debug, Clone, Copy)]
+pub struct Encrypted;
+
+pub(crate) type ConnectionResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;

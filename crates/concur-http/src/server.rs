@@ -1,0 +1,336 @@
+//! A listener that serves HTTP/1 and gRPC (HTTP/2) on the same port.
+//!
+//! One task accepts connections, and each connection has its own task. The first bytes of a connection determine the HTTP version. With
+//! [`serve`], hyper handles both versions on the caller's runtime and passes requests to a [`tower_service::Service`], such as a generated
+//! gRPC service. A client listener uses hyper only for HTTP/1. It serves HTTP/2 directly on the `h2` crate (`http2`), and may spread its
+//! connections over `threads`.
+//!
+//! [`ServeLimits`] bounds every resource that an unauthenticated client can consume: connections, streams per connection, windows, frames
+//! and headers. A connection above the limit receives an error in its own protocol and is closed shortly after. Beyond
+//! [`REJECTED_CONNECTIONS_MAX`] such connections, new ones are closed immediately.
+//!
+//! On the stop signal the listener closes, and each connection receives GOAWAY (or `Connection: close`). In-flight requests may finish
+//! until the drain deadline, when the remaining connections are aborted.
+//!
+//! The TLS handshake runs in the connection's task, with a timeout. The name in a client's certificate is added to the extensions of its
+//! requests ([`concur_tls::ClientName`]).
+//!
+//! A client that pings more often than [`ServeLimits::ping_apart_min`] allows is disconnected (`ping_limit`). A request with an invalid
+//! `:authority` is still served (`authority_repair`).
+//!
+//! Request deadlines are enforced by the services.
+
+use crate::accept::Listener;
+use crate::http2::Http2Service;
+use crate::interceptor::ConnectionInterceptor;
+use crate::limits::ServeLimits;
+use crate::message::{ClientInfo, ConnectionResult, ResponseFuture, is_grpc, text_response};
+use crate::metered_stream::TrafficCounters;
+use std::convert::Infallible;
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use concur_tls::{ServerTls, Stream};
+
+use http::{Request, Response, StatusCode};
+
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::body::Body;
+use tower_service::Service;
+
+use crate::authority_repair::AuthorityRepairStream;
+use crate::header_timeout::HeaderTimeout;
+use crate::metered_stream::MeteredStream;
+use crate::ping_limit::PingLimiter;
+use crate::threads::ClientThreads;
+
+/// The number of connections above [`ServeLimits::connections_max`] that receive an error instead of being closed immediately.
+pub const REJECTED_CONNECTIONS_MAX: usize = 64;
+
+/// How long a rejected connection has to read the error.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The delay before accepting again when the process is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// A listening socket and its settings.
+#[derive(Debug)]
+pub struct Socket {
+    /// The source of connections.
+    pub listener: Listener,
+    /// The TLS configuration, if the socket uses TLS.
+    pub tls: Option<Arc<ServerTls>>,
+    /// The byte counters that its connections share.
+    pub traffic: Arc<TrafficCounters>,
+}
+
+/// Selects the service and the thread for a listener's connections. The default is hyper, on the listener's thread.
+#[derive(Debug, Clone, Default)]
+pub struct Dispatch {
+    /// Gets the first chance to serve each connection within the limit.
+    pub(crate) interceptor: ConnectionInterceptor,
+    /// Serves HTTP/2 requests instead of hyper.
+    http2_service: Option<Arc<dyn Http2Service>>,
+    threads: Arc<ClientThreads>,
+}
+
+impl Dispatch {
+    /// Starts the client threads. They exit when the last listener that shares them is dropped.
+    pub fn for_clients(service: impl Http2Service + 'static, threads: usize) -> io::Result<Self> {
+        Ok(Self {
+            interceptor: ConnectionInterceptor::default(),
+            http2_service: Some(Arc::new(service)),
+            threads: Arc::new(ClientThreads::start(threads)?),
+        })
+    }
+}
+
+/// Serves connections until `stop` becomes true, then drains. Returns the number of connections aborted at the drain deadline.
+///
+/// Must be called on a Tokio runtime with time and I/O enabled.
+///
+/// # Errors
+///
+/// Fails only if the listener itself fails permanently.
+pub async fn serve<S>(socket: Socket, service: S, limits: ServeLimits, stop: watch::Receiver<bool>) -> io::Result<usize>
+where
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
+{
+    serve_with(socket, Dispatch::default(), service, limits, stop).await
+}
+
+/// Like [`serve`], with an explicit [`Dispatch`].
+pub async fn serve_with<S>(
+    socket: Socket,
+    dispatch: Dispatch,
+    service: S,
+    limits: ServeLimits,
+    mut stop: watch::Receiver<bool>,
+) -> io::Result<usize>
+where
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
+{
+    let Socket { listener, tls, traffic } = socket;
+    let builder = Arc::new(builder(&limits));
+    let limits = Arc::new(limits);
+    let open = Arc::new(AtomicUsize::new(0));
+    let mut tasks = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            Some(_) = tasks.join_next() => continue,
+            () = wait_for_stop(&mut stop) => break,
+        };
+        let (stream, remote_address) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) if is_fatal_accept_error(&error) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
+            }
+        };
+        let slot = ConnectionSlot::acquire(&open);
+        let number = slot.index;
+        let traffic = traffic.clone();
+        let connection = Connection {
+            traffic,
+            limits: limits.clone(),
+            remote_address,
+            tls: tls.clone(),
+            interceptor: ConnectionInterceptor::default(),
+            http2_service: None,
+            builder: builder.clone(),
+            stop: stop.clone(),
+            _slot: slot,
+        };
+        if number < limits.connections_max {
+            let connection =
+                Connection { interceptor: dispatch.interceptor.clone(), http2_service: dispatch.http2_service.clone(), ..connection };
+            let service = service.clone();
+            match dispatch.threads.next_runtime() {
+                None => tasks.spawn(connection.run(stream, service)),
+                Some(runtime) => {
+                    // Re-register the socket, because it only wakes the runtime that it is registered with.
+                    let stream = stream.into_std();
+                    let task = async move {
+                        match stream.and_then(TcpStream::from_std) {
+                            Ok(stream) => connection.run(stream, service).await,
+                            Err(error) => tracing::warn!(%error, "cannot move a connection to its thread; closing it"),
+                        }
+                    };
+                    tasks.spawn_on(task, runtime)
+                }
+            };
+        } else if number < limits.connections_max + REJECTED_CONNECTIONS_MAX {
+            tasks.spawn(async move {
+                let _ = tokio::time::timeout(REJECTION_TIMEOUT, connection.run(stream, OverloadService)).await;
+            });
+        }
+    }
+    drop(listener);
+    drain(tasks, limits.drain_time_max).await
+}
+
+/// Returns when the signal is set or its sender is dropped.
+async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+async fn drain(mut tasks: JoinSet<()>, time_max: Duration) -> io::Result<usize> {
+    let all = async { while tasks.join_next().await.is_some() {} };
+    if tokio::time::timeout(time_max, all).await.is_ok() {
+        return Ok(0);
+    }
+    let aborted = tasks.len();
+    tasks.shutdown().await;
+    Ok(aborted)
+}
+
+fn builder(limits: &ServeLimits) -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits.rest_time_max)
+        .max_buf_size((limits.header_bytes_max as usize).max(8192));
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(limits.streams_max)
+        .initial_stream_window_size(limits.stream_window_bytes)
+        .initial_connection_window_size(limits.connection_window_bytes)
+        .max_frame_size(limits.frame_bytes_max)
+        .max_header_list_size(limits.header_bytes_max)
+        .max_send_buf_size(limits.send_buffer_bytes_max)
+        // Allow as many calls to be cancelled before acceptance as may be in flight. Otherwise one burst of cancellations would end every
+        // watch and lease stream of the connection.
+        .max_pending_accept_reset_streams(limits.streams_max as usize)
+        .keep_alive_interval((!limits.ping_interval.is_zero()).then_some(limits.ping_interval))
+        .keep_alive_timeout(limits.ping_time_max)
+        .auto_date_header(false);
+    builder
+}
+
+fn is_fatal_accept_error(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::NotConnected | io::ErrorKind::Unsupported)
+}
+
+/// A slot in the count of open connections, released on drop.
+struct ConnectionSlot {
+    open: Arc<AtomicUsize>,
+    index: usize,
+}
+
+impl ConnectionSlot {
+    fn acquire(open: &Arc<AtomicUsize>) -> Self {
+        let index = open.fetch_add(1, Ordering::Relaxed);
+        Self { open: open.clone(), index }
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+struct Connection {
+    remote_address: SocketAddr,
+    interceptor: ConnectionInterceptor,
+    tls: Option<Arc<ServerTls>>,
+    traffic: Arc<TrafficCounters>,
+    http2_service: Option<Arc<dyn Http2Service>>,
+    limits: Arc<ServeLimits>,
+    builder: Arc<Builder<TokioExecutor>>,
+    stop: watch::Receiver<bool>,
+    _slot: ConnectionSlot,
+}
+
+impl Connection {
+    async fn run<S>(mut self, stream: TcpStream, service: S)
+    where
+        S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
+    {
+        let (stream, name) = match self.tls {
+            None => (Stream::Plain(stream), None),
+            Some(tls) => match tls.accept(stream, self.remote_address).await {
+                Some(accepted) => accepted,
+                None => return,
+            },
+        };
+        let Some(stream) = self.interceptor.intercept(stream).await else { return };
+        let client = ClientInfo { encrypted: matches!(stream, Stream::Tls(_)), name };
+        let header_timeout = Arc::<HeaderTimeout>::default();
+        let pings = PingLimiter::new(self.limits.ping_apart_min);
+        let mut stream =
+            AuthorityRepairStream::new(MeteredStream { stream, traffic: self.traffic, pings, header_timeout: header_timeout.clone() });
+        let serving = async {
+            let mut stop = pin!(wait_for_stop(&mut self.stop));
+            if let Some(direct) = &self.http2_service {
+                let is_http2 = tokio::select! {
+                    is_http2 = stream.is_http2() => is_http2?,
+                    () = &mut stop => return Ok(()),
+                };
+                if is_http2 {
+                    return crate::http2::serve(stream, &**direct, &client, &self.limits, stop).await;
+                }
+            }
+            let request_timeout = header_timeout.clone();
+            let service = service_fn(move |mut request: Request<Incoming>| {
+                client.add_tls_extensions(&mut request);
+                request_timeout.mark_complete();
+                service.clone().call(request)
+            });
+            let mut serving = pin!(self.builder.serve_connection(TokioIo::new(stream), service));
+            tokio::select! {
+                result = serving.as_mut() => return result,
+                () = stop => serving.as_mut().graceful_shutdown(),
+            }
+            serving.await
+        };
+        let result: ConnectionResult = tokio::select! {
+            result = serving => result,
+            () = header_timeout.expired(self.limits.header_time_max) => Err("timed out waiting for the client's first request headers".into()),
+        };
+        if let Err(error) = result {
+            tracing::debug!(%error, "connection closed with an error");
+        }
+    }
+}
+
+/// Rejects every request with "too many connections".
+#[derive(Clone)]
+struct OverloadService;
+
+impl Service<Request<Incoming>> for OverloadService {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        const MESSAGE: &str = "too many connections to this server";
+        let response = if is_grpc(&request) {
+            tonic::Status::resource_exhausted(MESSAGE).into_http()
+        } else {
+            text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", format!("{MESSAGE}\n"))
+        };
+        Box::pin(std::future::ready(Ok(response)))
+    }
+}

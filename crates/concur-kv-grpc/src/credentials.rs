@@ -1,0 +1,44 @@
+//! Reads the credentials of a gRPC request.
+
+use concur_kv_service::auth::Credentials;
+use concur_tls::ClientName;
+use http::Extensions;
+use tonic::metadata::MetadataMap;
+
+/// Reads the `token` header, then `authorization`, and the client certificate. The certificate is ignored if a gateway forwarded the
+/// request.
+pub fn credentials_from(metadata: &MetadataMap, extensions: &Extensions) -> Credentials {
+    let header = metadata.get("token").or_else(|| metadata.get("authorization"));
+    let token = header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    let via_gateway = metadata.contains_key("grpcgateway-accept");
+    Credentials { token, common_name: extensions.get::<ClientName>().filter(|_| !via_gateway).cloned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_come_from_token_or_certificate() {
+        let (mut metadata, mut extensions) = (MetadataMap::new(), Extensions::new());
+        assert_eq!(credentials_from(&metadata, &extensions), Credentials::default());
+        let name = ClientName("alice".into());
+        extensions.insert(name.clone());
+        let from_certificate = Credentials { token: None, common_name: Some(name) };
+        assert_eq!(credentials_from(&metadata, &extensions), from_certificate);
+        metadata.insert("authorization", "second".parse().expect("a value"));
+        assert_eq!(credentials_from(&metadata, &extensions).token.as_deref(), Some("second"));
+        metadata.insert("token", "first".parse().expect("a value"));
+        assert_eq!(credentials_from(&metadata, &extensions).token.as_deref(), Some("first"));
+        let mut via_gateway = MetadataMap::new();
+        via_gateway.insert("grpcgateway-accept", "*/*".parse().expect("a value"));
+        assert_eq!(credentials_from(&via_gateway, &extensions), Credentials::default(), "the gateway's certificate identifies no user");
+    }
+
+    #[test]
+    fn token_prefix_is_alphabetic_and_random() {
+        let (a, b) = (random_prefix().expect("letters"), random_prefix().expect("letters"));
+        assert!(a.len() == TOKEN_PREFIX_LEN && a.bytes().all(|byte| byte.is_ascii_alphabetic()), "{a}");
+        assert_ne!(a, b);
+    }
+}

@@ -1,0 +1,58 @@
+//! `RangeReader` reads a range of any size: keys in batches, and large values only when they are [sent](crate::sliced_body).
+
+use crate::status::{kv_error, oversized_status, refusal_status};
+use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
+use concur_kv_service::{StoreHandle, full_read_footprint};
+use concur_node::handle::Level;
+use std::time::Instant;
+use tonic::Status;
+
+/// The number of keys per batch.
+const BATCH_KEYS: usize = 4096;
+
+/// Reads ranges on behalf of one request.
+#[derive(Debug)]
+pub struct RangeReader<'a> {
+    /// The store.
+    pub store: &'a StoreHandle,
+    /// The user.
+    pub asker: &'a Account,
+    /// When the caller stops waiting.
+    pub deadline: Instant,
+}
+
+impl RangeReader<'_> {
+    /// Reads a range. A long one is read in batches at the first batch's revision, so that other requests can run in between.
+    pub async fn read(&self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
+        let in_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
+        if !in_order || query.count_only || query.limit > 0 || query.range_end.is_empty() {
+            return self.read_batch(query, None, level).await;
+        }
+        let mut range = self.read_batch(query.clone(), Some(BATCH_KEYS), level).await?;
+        let revision = if query.revision > Revision::CURRENT { query.revision } else { range.answer.revision };
+        while let (true, Some(last)) = (range.answer.more, range.answer.kvs.last()) {
+            let rest = RangeQuery { key: [&last.key[..], &[0]].concat().into(), revision, ..query.clone() };
+            match self.read_batch(rest, Some(BATCH_KEYS), Level::Eventual).await {
+                Ok(batch) => range.extend(batch),
+                // The revision was compacted meanwhile, or revisions are per key. Fall back to a single read.
+                Err(_) => return self.read_batch(query, None, level).await,
+            }
+        }
+        range.answer.count = range.answer.kvs.len() as u64;
+        Ok(range)
+    }
+
+    async fn read_batch(&self, query: RangeQuery, keys_max: Option<usize>, level: Level) -> Result<LazyRange, Status> {
+        let asker = self.asker.clone();
+        let read = move |kv: &Kv| match kv.check_sort_size(&query) {
+            Ok(()) => kv.lazy_range_as(&asker, &query, keys_max).map(Ok),
+            Err(too_large) => kv.auth().check_read(&asker, &query.key, &query.range_end).map(|()| Err(too_large)),
+        };
+        self.store
+            .read(level, full_read_footprint(), self.deadline, read)
+            .await
+            .map_err(refusal_status)?
+            .map_err(kv_error)?
+            .map_err(oversized_status)
+    }
+}

@@ -1,0 +1,49 @@
+//! Converts the errors of a store to gRPC statuses.
+//!
+//! Client libraries match on the exact code and text, so both are part of every API that returns them.
+
+use concur_kv::{KvError, Oversized};
+use concur_kv_service::StoreRequestError;
+use concur_kv_service::auth::AuthError;
+use concur_node::handle::{Refused, TokenRefused};
+use tonic::{Code, Status};
+
+/// The status for a rejected request with a read token. `convert_refusal` handles the rejections that are unrelated to the token.
+pub fn token_refusal_status(reason: TokenRefused, convert_refusal: impl FnOnce(Refused) -> Status) -> Status {
+    match reason {
+        TokenRefused::Refused(reason) => convert_refusal(reason),
+        TokenRefused::OtherHistory(reason) => Status::data_loss(reason.to_string()),
+        TokenRefused::TooEarly => Status::unimplemented(reason.to_string()),
+    }
+}
+
+/// The status for a request that the replica rejected.
+pub fn refusal_status(refusal: StoreRequestError) -> Status {
+    match refusal {
+        StoreRequestError::Busy => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
+        StoreRequestError::TimedOut => Status::new(Code::Unavailable, "etcdserver: request timed out"),
+        StoreRequestError::NoLeader => Status::new(Code::Unavailable, "etcdserver: no leader"),
+        StoreRequestError::NoSpace => Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
+        StoreRequestError::Stopped => Status::new(Code::Unavailable, "etcdserver: server stopped"),
+        StoreRequestError::Unsupported(reason) => Status::unimplemented(reason),
+    }
+}
+
+/// The status for a request that the store rejected.
+pub fn kv_error(error: KvError) -> Status {
+    Status::new(Code::from(error.grpc_code()), error.text())
+}
+
+/// The status for a response above the size limit. Clients do not retry this code, which matters if the write was applied.
+pub fn oversized_status(oversized: Oversized) -> Status {
+    Status::out_of_range(format!("concur: {oversized}"))
+}
+/// The status of a failed authentication.
+pub fn auth_status(error: AuthError) -> Status {
+    match error {
+        AuthError::InvalidToken => Status::new(Code::Unauthenticated, "etcdserver: invalid auth token"),
+        AuthError::PasswordTooLong | AuthError::VerifyOnlyKey => Status::unknown(error.to_string()),
+        AuthError::Unavailable(error) => refusal_status(error),
+        AuthError::Internal(reason) => Status::internal(format!("concur: {reason}")),
+    }
+}

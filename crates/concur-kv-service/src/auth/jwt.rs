@@ -1,0 +1,249 @@
+//! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
+//!
+//! Externally signed tokens are validated as in etcd's library: `nbf` and `exp` are checked if present, in whole seconds, and nothing else,
+//! not even `aud`. Keys may be in any format that etcd's library reads (`ring_provider`).
+//!
+//! A node with only a public key verifies externally signed tokens and cannot authenticate by password. Signing runs on a blocking thread.
+//! Verification runs on the node's thread, because it takes only tens of microseconds.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::error::AuthError;
+use concur_kv::{Account, AuthRevision};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
+use serde::{Deserialize, Serialize};
+
+use super::ring_provider;
+
+/// The claims that this node signs.
+#[derive(Serialize)]
+struct IssuedClaims {
+    username: String,
+    revision: u64,
+    /// The expiry, in seconds since the Unix epoch.
+    exp: u64,
+}
+
+/// The claims of a received token. As with etcd, numbers may have a decimal point, and times may be missing or zero.
+#[derive(Deserialize)]
+struct ReceivedClaims {
+    username: String,
+    revision: f64,
+    /// The first second in which the token is expired.
+    #[serde(default)]
+    exp: f64,
+    /// The first second in which it is valid.
+    #[serde(default)]
+    nbf: f64,
+}
+
+/// Verifies tokens, and signs them if it has a private key.
+pub(super) struct Jwt {
+    algorithm: Algorithm,
+    validation: Validation,
+    public_key: DecodingKey,
+    private_key: Option<Arc<EncodingKey>>,
+    ttl: Duration,
+}
+
+impl std::fmt::Debug for Jwt {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Jwt({:?})", self.algorithm)
+    }
+}
+
+impl Jwt {
+    /// Takes keys in PEM. For HMAC, the private key file's raw contents are the secret. The error describes the problem with the keys.
+    pub(super) fn new(algorithm: Algorithm, public: Option<Vec<u8>>, private: Option<Vec<u8>>, ttl: Duration) -> Result<Self, String> {
+        ring_provider::install();
+        let signs = private.as_deref().map(|pem| parse_signing_key(algorithm, pem)).transpose()?;
+        let derived = signs.as_ref().map(|key| ring_provider::derive_verifying_key(algorithm, key)).transpose()?;
+        let configured = public.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
+        let configured = configured.map(|pem| parse_verifying_key(algorithm, pem)).transpose()?;
+        let public_key = match (derived, configured) {
+            (None, None) => return Err("no priv-key or pub-key is configured".into()),
+            (None, Some(configured)) => configured,
+            (Some(derived), None) => derived,
+            (Some(derived), Some(configured)) if derived.try_get_as_bytes().ok() == configured.try_get_as_bytes().ok() => derived,
+            (Some(_), Some(_)) => return Err("the public key does not match the private key".into()),
+        };
+        let mut validation = Validation::new(algorithm);
+        validation.required_spec_claims.clear();
+        // `verify` checks the times itself, and no option configures an audience.
+        (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
+        let jwt = Self { algorithm, validation, public_key, private_key: signs.map(Arc::new), ttl };
+        jwt.self_test()?;
+        Ok(jwt)
+    }
+
+    /// Returns the token's user if its signature and times are valid.
+    pub(super) fn verify(&self, token: &str) -> Option<Account> {
+        let decoded = jsonwebtoken::decode::<ReceivedClaims>(token, &self.public_key, &self.validation).ok()?;
+        let ReceivedClaims { username, revision, exp, nbf } = decoded.claims;
+        let now = now_s() as f64;
+        let is_valid = (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
+        is_valid.then_some(Account::User { name: username, revision: AuthRevision(revision as u64) })
+    }
+
+    /// Issues a token for a user.
+    pub(super) async fn sign(&self, user: &str, revision: AuthRevision) -> Result<String, AuthError> {
+        let verify_only = || AuthError::VerifyOnlyKey;
+        let key = self.private_key.clone().ok_or_else(verify_only)?;
+        let (header, claims) = (Header::new(self.algorithm), self.claims(user, revision));
+        let signed = tokio::task::spawn_blocking(move || jsonwebtoken::encode(&header, &claims, &key)).await;
+        signed.ok().and_then(Result::ok).ok_or_else(|| AuthError::Internal("cannot sign the token".into()))
+    }
+
+    fn claims(&self, user: &str, revision: AuthRevision) -> IssuedClaims {
+        IssuedClaims { username: user.to_owned(), revision: revision.0, exp: now_s().saturating_add(self.ttl.as_secs().max(1)) }
+    }
+
+    /// Signs and verifies a token, so that a key of the wrong type fails at startup.
+    fn self_test(&self) -> Result<(), String> {
+        let Some(key) = &self.private_key else { return Ok(()) };
+        let claims = self.claims("nobody", AuthRevision::FIRST);
+        let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|error| error.to_string())?;
+        let decoded = self.verify(&token).is_some();
+        if decoded { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
+    }
+}
+
+fn parse_signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, String> {
+    if algorithm.family() == AlgorithmFamily::Hmac {
+        return if pem.is_empty() { Err("the secret is empty".into()) } else { Ok(EncodingKey::from_secret(pem)) };
+    }
+    let key = concur_tls::private_key(pem).map_err(|found| format!("the private key cannot be read: {found}"))?;
+    let der = key.secret_der();
+    Ok(match algorithm.family() {
+        AlgorithmFamily::Rsa => EncodingKey::from_rsa_der(der),
+        AlgorithmFamily::Ed => EncodingKey::from_ed_der(der),
+        _ => EncodingKey::from_ec_der(der),
+    })
+}
+
+fn parse_verifying_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, String> {
+    let Some(key) = concur_tls::public_key(pem) else {
+        // PKCS#1 holds the bare key.
+        let is_pkcs1 = algorithm.family() == AlgorithmFamily::Rsa && String::from_utf8_lossy(pem).contains("BEGIN RSA PUBLIC KEY");
+        let key = is_pkcs1.then(|| DecodingKey::from_rsa_pem(pem).ok()).flatten();
+        return key.ok_or_else(|| "the public key cannot be read: the file has neither a key for the sign-method nor a certificate".into());
+    };
+    ring_provider::parse_public_key(algorithm, &key).ok_or_else(|| "the public key does not match the sign-method".into())
+}
+
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    macro_rules! key {
+        ($file:literal) => {
+            Some(include_bytes!(concat!("../../tests/keys/", $file)).to_vec())
+        };
+    }
+
+    fn alice(revision: u64) -> Account {
+        Account::User { name: "alice".into(), revision: AuthRevision(revision) }
+    }
+
+    #[tokio::test]
+    async fn tokens_round_trip_with_every_sign_method() {
+        let (hour, secret) = (Duration::from_secs(3600), Some(b"a secret of some length".to_vec()));
+        for (algorithm, public, private) in [
+            (Algorithm::HS256, None, secret.clone()),
+            (Algorithm::HS384, None, secret.clone()),
+            (Algorithm::HS512, None, secret),
+            (Algorithm::RS256, key!("rsa.pub.pem"), key!("rsa.pem")),
+            (Algorithm::RS384, None, key!("rsa.pem")),
+            (Algorithm::RS512, None, key!("rsa1.pem")),
+            (Algorithm::PS256, None, key!("rsa.pem")),
+            (Algorithm::PS384, None, key!("rsa.pem")),
+            (Algorithm::PS512, None, key!("rsa.pem")),
+            (Algorithm::ES256, key!("ec.pub.pem"), key!("ec.pem")),
+            (Algorithm::ES384, None, key!("ec384.pem")),
+            (Algorithm::EdDSA, key!("ed.pub.pem"), key!("ed.pem")),
+            // Legacy key formats, and public keys inside certificates.
+            (Algorithm::RS256, key!("rsa1.pub.pem"), key!("rsa1.pem")),
+            (Algorithm::PS256, key!("rsa.crt"), key!("rsa.pem")),
+            (Algorithm::ES256, key!("ec.crt"), key!("ec.sec1.pem")),
+            (Algorithm::ES384, None, key!("ec384.sec1.pem")),
+        ] {
+            let jwt = Jwt::new(algorithm, public.clone(), private, hour).unwrap_or_else(|error| panic!("{algorithm:?}: {error}"));
+            let token = jwt.sign("alice", AuthRevision(7)).await.expect("a token");
+            assert_eq!(jwt.verify(&token), Some(alice(7)), "{algorithm:?}");
+            let (signed, signature) = token.rsplit_once('.').expect("three parts");
+            let other = if signature.starts_with('A') { "B" } else { "A" };
+            assert_eq!(jwt.verify(&format!("{signed}.{other}{}", &signature[1..])), None, "{algorithm:?}");
+            if public.is_some() {
+                let verify_only = Jwt::new(algorithm, public, None, hour).expect("a key");
+                assert_eq!(verify_only.verify(&token), Some(alice(7)), "{algorithm:?}");
+                let refused = verify_only.sign("alice", AuthRevision(7)).await.expect_err("an error");
+                assert_eq!(refused.to_string(), "auth: token signing attempted with verify-only key");
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_keys_are_rejected_at_startup() {
+        let hour = Duration::from_secs(3600);
+        for (algorithm, public, private, fragment) in [
+            (Algorithm::RS256, None, None, "no priv-key"),
+            (Algorithm::RS256, key!("ec.pub.pem"), None, "public key does not match the sign-method"),
+            (Algorithm::ES384, key!("ec.pub.pem"), None, "public key does not match the sign-method"),
+            (Algorithm::ES256, key!("rsa1.pub.pem"), None, "public key cannot be read"),
+            (Algorithm::RS256, key!("rsa.pem"), None, "public key cannot be read"),
+            (Algorithm::RS256, None, key!("ec.pem"), "does not match the sign-method"),
+            (Algorithm::RS256, None, key!("rsa.pub.pem"), "private key cannot be read: it holds a public key"),
+            (Algorithm::ES256, None, key!("ec.no-public.pem"), "lacks its public key"),
+            (Algorithm::ES256, None, key!("ec384.pem"), "does not match the sign-method"),
+            (Algorithm::EdDSA, None, key!("rsa.pem"), "does not match the sign-method"),
+            (Algorithm::ES256, key!("ec.pub.pem"), key!("ec.other.pem"), "does not match the private key"),
+            (Algorithm::HS256, None, Some(Vec::new()), "secret is empty"),
+        ] {
+            let error = Jwt::new(algorithm, public, private, hour).expect_err("an error");
+            assert!(error.contains(fragment), "{algorithm:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn forged_and_expired_tokens_are_rejected() {
+        let hour = Duration::from_secs(3600);
+        let secret = b"a secret of some length";
+        let jwt = Jwt::new(Algorithm::HS256, None, Some(secret.to_vec()), hour).expect("a key");
+        let signed = |algorithm, claims: &str, secret: &[u8]| {
+            let claims: serde_json::Value = serde_json::from_str(claims).expect("claims");
+            jsonwebtoken::encode(&Header::new(algorithm), &claims, &EncodingKey::from_secret(secret)).expect("a token")
+        };
+        let (earlier, later) = (now_s() - 60, now_s() + 60);
+        for (algorithm, claims, secret, reads) in [
+            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"exp":{later}}}"#), &secret[..], Some(alice(3))),
+            (Algorithm::HS256, r#"{"username":"alice","revision":3.0}"#.to_owned(), secret, Some(alice(3))),
+            (Algorithm::HS256, r#"{"username":"alice","revision":3,"exp":1}"#.to_owned(), secret, None),
+            (Algorithm::HS256, r#"{"username":"alice","revision":3,"exp":0,"nbf":0}"#.to_owned(), secret, Some(alice(3))),
+            (Algorithm::HS256, r#"{"username":"alice","revision":3,"exp":"later"}"#.to_owned(), secret, None),
+            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"nbf":{earlier}.5}}"#), secret, Some(alice(3))),
+            (Algorithm::HS256, format!(r#"{{"username":"alice","revision":3,"nbf":{later}}}"#), secret, None),
+            (Algorithm::HS256, r#"{"username":"alice","revision":3,"aud":"etcd"}"#.to_owned(), secret, Some(alice(3))),
+            (Algorithm::HS256, r#"{"username":"alice","revision":3,"aud":["etcd","others"]}"#.to_owned(), secret, Some(alice(3))),
+            (Algorithm::HS256, r#"{"username":"alice"}"#.to_owned(), secret, None),
+            (Algorithm::HS256, r#"{"revision":3}"#.to_owned(), secret, None),
+            (Algorithm::HS512, r#"{"username":"alice","revision":3}"#.to_owned(), secret, None),
+            (Algorithm::HS256, r#"{"username":"alice","revision":3}"#.to_owned(), b"another", None),
+        ] {
+            assert_eq!(jwt.verify(&signed(algorithm, &claims, secret)), reads, "{algorithm:?} {claims}");
+        }
+        let unsigned = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6MX0.";
+        assert_eq!(jwt.verify(unsigned), None);
+        // Algorithm confusion: a public key used as an HMAC's secret.
+        let rsa = Jwt::new(Algorithm::RS256, key!("rsa.pub.pem"), None, hour).expect("a key");
+        let forged = signed(Algorithm::HS256, r#"{"username":"root","revision":9}"#, include_bytes!("../../tests/keys/rsa.pub.pem"));
+        assert_eq!(rsa.verify(&forged), None);
+        for text in ["", ".", "..", "a.b.c", "a.1"] {
+            assert_eq!(jwt.verify(text), None, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Authentication by password, token or certificate, for the store's users and roles.
+//!
+//! This module identifies the user, and the store checks permissions ([`concur_kv::Auth`]). A request's credentials are a token in its
+//! metadata or the name in its connection's certificate. The [`Authenticator`] resolves them to an [`Account`], which accompanies the
+//! command or read to the store. While auth is disabled, credentials are ignored.
+//!
+//! **Passwords** (`passwords.rs`) are stored as bcrypt hashes. Hashing and verification run on blocking threads, with bounded concurrency.
+//!
+//! **Simple tokens** are sixteen random characters and a number. Authentication is a replicated command that gives every node the token's
+//! digest ([`AuthCache`](crate::AuthCache)), so every node accepts the token. A node drops a token when it is unused for its TTL, when the user is deleted or
+//! changes the password, and when the process exits. The client then authenticates again. Before a node rejects an unknown token, it
+//! catches up with the cluster once.
+//!
+//! **JWTs** (`jwt.rs`) are signed and carry the user and the auth revision. Nodes store nothing, and only expiry or a later auth revision
+//! invalidates a JWT.
+//!
+//! TLS is handled elsewhere and only attaches the name of a verified certificate to the request ([`ClientName`]). The frontends define
+//! which permission each call requires.
+
+mod error;
+mod jwt;
+mod options;
+mod passwords;
+mod ring_provider;
+
+pub use error::AuthError;
+pub use options::{AuthOptions, AuthOptionsError};
+
+use std::time::Instant;
+
+use concur_kv::{Account, AuthRevision};
+
+use ring::rand::{SecureRandom, SystemRandom};
+
+use concur_tls::ClientName;
+
+use crate::handle::StoreHandle;
+use crate::handle::full_read_footprint;
+use concur_node::handle::Level;
+use jwt::Jwt;
+pub use passwords::PasswordHasher;
+
+/// The number of random characters before the number in a simple token.
+const TOKEN_PREFIX_LEN: usize = 16;
+
+/// The token and the certificate name that a request presents.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// The token.
+    pub token: Option<String>,
+    /// The name in the verified client certificate.
+    pub common_name: Option<ClientName>,
+}
+
+/// The kind of token that the node issues and verifies.
+#[derive(Debug)]
+enum TokenProvider {
+    Simple,
+    Jwt(Box<Jwt>),
+}
+
+/// Identifies the user of a request, and authenticates users.
+#[derive(Debug)]
+pub struct Authenticator {
+    tokens: TokenProvider,
+    passwords: PasswordHasher,
+}
+
+impl Default for Authenticator {
+    fn default() -> Self {
+        Self { tokens: TokenProvider::Simple, passwords: PasswordHasher::new(options::BCRYPT_COST) }
+    }
+}
+
+/// A new token, with the digest that must be committed before it is valid.
+pub struct IssuedToken {
+    /// The token.
+    pub token: String,
+    /// The digest to replicate. Only simple tokens have one.
+    pub digest: Option<[u8; 32]>,
+}
+
+impl Authenticator {
+    /// Creates an authenticator, loading the key files that the options name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the options are malformed or a key is unreadable or invalid.
+    pub fn new(options: &AuthOptions) -> Result<Self, AuthOptionsError> {
+        let tokens = options.load_jwt()?.map_or(TokenProvider::Simple, |jwt| TokenProvider::Jwt(Box::new(jwt)));
+        Ok(Self { tokens, passwords: PasswordHasher::new(options.bcrypt_cost) })
+    }
+
+    /// Resolves credentials to a user. Called only while auth is enabled on this node.
+    pub async fn identify(&self, store: &StoreHandle, credentials: &Credentials, deadline: Instant) -> Result<Account, AuthError> {
+        let cache = store.serving_state().auth();
+        let user = |name: String| Account::User { name, revision: cache.revision() };
+        match (&credentials.token, &credentials.common_name, &self.tokens) {
+            (Some(token), _, TokenProvider::Jwt(jwt)) => jwt.verify(token).ok_or(AuthError::InvalidToken),
+            (Some(token), _, TokenProvider::Simple) => resolve_simple_token(store, token, deadline).await.map(user),
+            (None, Some(ClientName(name)), _) => Ok(user(name.to_string())),
+            (None, None, _) => Ok(Account::Nobody),
+        }
+    }
+
+    /// Issues a token for a user whose password was verified at `revision`.
+    pub async fn issue_token(&self, user: &str, revision: AuthRevision) -> Result<IssuedToken, AuthError> {
+        match &self.tokens {
+            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision).await?, digest: None }),
+            TokenProvider::Simple => {
+                let token = format!("{}.{revision}", random_prefix()?);
+                let digest = digest(&token);
+                Ok(IssuedToken { token, digest: Some(digest) })
+            }
+        }
+    }
+
+    /// Hashes and verifies passwords.
+    pub fn passwords(&self) -> &PasswordHasher {
+        &self.passwords
+    }
+}
+
+/// Resolves a simple token to its user. An unknown token is checked again with a strong read, because this node may lag behind the issuer.
+async fn resolve_simple_token(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, AuthError> {
+    let is_well_formed = token.rsplit_once('.').is_some_and(|(letters, number)| !letters.is_empty() && number.parse::<u64>().is_ok());
+    if !is_well_formed {
+        return Err(AuthError::InvalidToken);
+    }
+    let digest = digest(token);
+    if let Some(user) = store.serving_state().auth().user_of(&digest) {
+        return Ok(user);
+    }
+    let state = store.serving_state().clone();
+    let lookup = move |kv: &concur_kv::Kv| {
+        state.auth().observe(kv.auth());
+        state.auth().user_of(&digest)
+    };
+    let user = store.read(Level::Strong, full_read_footprint(), deadline, lookup).await?;
+    user.ok_or(AuthError::InvalidToken)
+}
+
+/// The SHA-256 of a token, which nodes store instead of the token itself.
+fn digest(token: &str) -> [u8; 32] {
+    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    let mut bytes = [0; 32];
+    bytes.copy_from_slice(digest.as_ref());
+    bytes
+}
+
+fn random_prefix() -> Result<String, AuthError> {
+    const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let (random, mut letters) = (SystemRandom::new(), String::with_capacity(TOKEN_PREFIX_LEN));
+    while letters.len() < TOKEN_PREFIX_LEN {
+        let mut bytes = [0; TOKEN_PREFIX_LEN];
+        random.fill(&mut bytes).map_err(|_| AuthError::Internal("the operating system's random number generator failed".into()))?;
+        // Skip bytes above the largest multiple of the alphabet's size, to avoid modulo bias.
+        let unbiased = bytes.iter().filter(|&&byte| usize::from(byte) < LETTERS.len() * 4);
+        letters.extend(unbiased.take(TOKEN_PREFIX_LEN - letters.len()).map(|&byte| char::from(LETTERS[usize::from(byte) % LETTERS.len()])));
+    }
+    Ok(letters)
+}

@@ -1,0 +1,84 @@
+//! Hashes and verifies passwords with bcrypt.
+//!
+//! bcrypt is slow by design, so it runs on blocking threads with bounded concurrency. The queue is bounded too, and requests are rejected
+//! when it is full. Plaintext passwords never leave this module.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+
+use super::error::AuthError;
+use crate::handle::StoreRequestError;
+
+/// The number of hashes computed concurrently.
+const CONCURRENCY_MAX: usize = 2;
+
+/// The maximum number of queued and running requests.
+const PENDING_MAX: usize = 256;
+
+/// The longest password that bcrypt accepts.
+const PASSWORD_BYTES_MAX: usize = 72;
+
+/// Runs bcrypt off the node's thread.
+#[derive(Debug)]
+pub struct PasswordHasher {
+    cost: u32,
+    queue_slots: Semaphore,
+    workers: Arc<Semaphore>,
+}
+
+impl PasswordHasher {
+    pub(super) fn new(cost: u32) -> Self {
+        Self { cost, queue_slots: Semaphore::new(PENDING_MAX), workers: Arc::new(Semaphore::new(CONCURRENCY_MAX)) }
+    }
+
+    /// Hashes a password.
+    pub async fn hash(&self, password: String) -> Result<Bytes, AuthError> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Err(AuthError::PasswordTooLong);
+        }
+        let cost = self.cost;
+        let hashed = self.run_blocking(move || bcrypt::hash(password, cost)).await?;
+        hashed.map(Bytes::from).map_err(|error| AuthError::Internal(format!(" cannot hash the password: {error}")))
+    }
+
+    /// Whether a password matches a hash. No password matches a malformed hash.
+    pub async fn matches(&self, password: String, hash: Bytes) -> Result<bool, AuthError> {
+        let compare = move || std::str::from_utf8(&hash).is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
+        self.run_blocking(compare).await
+    }
+
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, AuthError> {
+        let _slot = self.queue_slots.try_acquire().map_err(|_| StoreRequestError::Busy)?;
+        // The permit moves into the task, because hashing continues even if the caller stops waiting.
+        let permit = self.workers.clone().acquire_owned().await.map_err(|_| StoreRequestError::Stopped)?;
+        let run = move || {
+            let result = work();
+            drop(permit);
+            result
+        };
+        tokio::task::spawn_blocking(run).await.map_err(|_| StoreRequestError::Stopped.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_password_matches_its_own_hash() {
+        let passwords = PasswordHasher::new(4);
+        let hash = passwords.hash("secret".into()).await.expect("a hash");
+        assert!(hash.starts_with(b"$2b$04$"), "{hash:?}");
+        assert_eq!(passwords.matches("secret".into(), hash.clone()).await.ok(), Some(true));
+        assert_eq!(passwords.matches("other".into(), hash).await.ok(), Some(false));
+        assert_eq!(passwords.matches(String::new(), Bytes::new()).await.ok(), Some(false));
+        // The format that etcd's bcrypt library writes.
+        let go_hash = Bytes::from_static(b"$2a$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy");
+        assert_eq!(passwords.matches("other".into(), go_hash).await.ok(), Some(false));
+        let error = passwords.hash("x".repeat(73)).await.expect_err("an error");
+        assert_eq!(error.to_string(), "bcrypt: password length exceeds 72 bytes");
+        assert!(passwords.hash("x".repeat(72)).await.is_ok());
+    }
+}

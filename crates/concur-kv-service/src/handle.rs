@@ -1,0 +1,192 @@
+//! The request handle of a key-value store, which frontends use.
+//!
+//! It extends the generic [`Handle`] with the parts specific to stores: watches, state that requests read without a round trip to the
+//! driver ([`ServingState`]), and the errors that a store's clients distinguish.
+//!
+//! A request that exceeds the limit of a queue, or of the commands in flight, is rejected immediately with [`StoreRequestError::Busy`].
+
+use std::sync::Arc;
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use concur_core::{Footprint, ReadToken, Span, Wire};
+use concur_kv::{Command, Kv};
+use concur_peers::Change;
+use tokio::sync::mpsc;
+
+use crate::serving_state::ServingState;
+use crate::status::Status;
+use crate::watch::{WatchRequest, WatchStats};
+use concur_node::handle::{Answer, Consistency, DefragmentError, Handle, Level, Refused, SnapshotSource, TokenRequest, TokenResult};
+
+/// The maximum number of queued watch requests.
+const WATCH_REQUESTS_MAX: usize = 16 << 10;
+/// How long a defragmentation waits for a compaction, and how often it checks.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(60);
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Why a request failed, or why its outcome is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum StoreRequestError {
+    /// A queue is full; the request had no effect.
+    #[error("too many requests are queued; retry later")]
+    Busy,
+    /// The deadline passed. A command may still be applied.
+    #[error("the deadline passed before the request was committed")]
+    TimedOut,
+    /// The deadline passed while no leader was known. A command may still be applied.
+    #[error("no leader is known")]
+    NoLeader,
+    /// The disk is full; the request had no effect. Deletions and compactions are still accepted.
+    #[error("the disk is full")]
+    NoSpace,
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopped,
+    /// The node does not support the request.
+    #[error("{0}")]
+    Unsupported(&'static str),
+}
+
+/// A handle to one store on one node.
+#[derive(Debug, Clone)]
+pub struct StoreHandle {
+    group: Handle<Kv>,
+    watches: mpsc::Sender<WatchRequest>,
+    serving_state: Arc<ServingState>,
+    watch_stats: Arc<WatchStats>,
+}
+
+/// The queue of requests to a store's watches.
+pub type WatchRequests = mpsc::Receiver<WatchRequest>;
+
+impl StoreHandle {
+    /// Returns the store's handle, the serving state for the node to update, and the queue of watch requests.
+    /// `token_ttl` is how long a simple auth token lives after its last use.
+    pub fn new(group: Handle<Kv>, token_ttl: Duration) -> (Self, Arc<ServingState>, WatchRequests) {
+        let (watches, receiver) = mpsc::channel(WATCH_REQUESTS_MAX);
+        let serving_state = Arc::new(ServingState::new(token_ttl));
+        (Self { group, watches, serving_state: serving_state.clone(), watch_stats: Arc::default() }, serving_state, receiver)
+    }
+
+    /// The counters of the store's watches.
+    pub fn watch_stats(&self) -> &Arc<WatchStats> {
+        &self.watch_stats
+    }
+
+    /// The state that can be read without a round trip to the driver.
+    pub fn serving_state(&self) -> &Arc<ServingState> {
+        &self.serving_state
+    }
+
+    /// Proposes a command and waits for its reply.
+    pub async fn execute(&self, command: Bytes, deadline: Instant) -> Result<Bytes, StoreRequestError> {
+        match self.group.execute_until(None, command.clone(), deadline).await {
+            Err(Refused::Busy) if self.serving_state.is_full() && needs_space(&command) => Err(StoreRequestError::NoSpace),
+            answer => self.reply_body(answer),
+        }
+    }
+
+    /// Calls `read_fn` with the state, at the consistency `level`.
+    pub async fn read<T, F>(
+        &self,
+        level: impl Into<Consistency>,
+        footprint: Footprint,
+        deadline: Instant,
+        read_fn: F,
+    ) -> Result<T, StoreRequestError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Kv) -> T + Send + 'static,
+    {
+        let result = self.group.read_until(level.into(), footprint, deadline, read_fn).await;
+        result.map(|(answer, _)| answer).map_err(|refused| self.to_store_error(refused))
+    }
+
+    /// Sends a request with the client's read token; see [`Handle::with_token`].
+    pub async fn with_token(&self, token: ReadToken, kind: TokenRequest, timeout: Duration) -> TokenResult {
+        self.group.with_token(token, kind, timeout).await
+    }
+
+    /// Passes a request to the store's watch hub, waiting for capacity in its queue.
+    pub async fn watch(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
+        self.watches.send(request).await.map_err(|_| StoreRequestError::Stopped)
+    }
+
+    /// Passes a request to the store's watch hub, or fails if its queue is full.
+    pub fn try_watch(&self, request: WatchRequest) -> Result<(), StoreRequestError> {
+        self.watches.try_send(request).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => StoreRequestError::Busy,
+            mpsc::error::TrySendError::Closed(_) => StoreRequestError::Stopped,
+        })
+    }
+
+    /// Returns the status of the node and the store.
+    pub async fn status(&self) -> Result<Status, StoreRequestError> {
+        self.group.status().await.map(Status::from).map_err(|refused| self.to_store_error(refused))
+    }
+
+    /// Changes the membership; the reply is an encoded [`concur_peers::Outcome`].
+    pub async fn change(&self, change: Change, deadline: Instant) -> Result<Bytes, StoreRequestError> {
+        self.reply_body(self.group.change_until(change, deadline).await)
+    }
+
+    /// Returns the storage engine's unused space to the file system, including the space that the latest compaction frees.
+    pub async fn defragment(&self) -> Result<(), StoreRequestError> {
+        self.await_compaction().await;
+        self.group.defragment().await.map_err(|error| match error {
+            DefragmentError::Busy => StoreRequestError::Busy,
+            DefragmentError::NoSpace => StoreRequestError::NoSpace,
+            DefragmentError::Stopped => StoreRequestError::Stopped,
+        })
+    }
+
+    /// Waits until the compacted versions are removed. Removal needs commands to be committed, so this gives up if there is no leader.
+    async fn await_compaction(&self) {
+        let (wait_deadline, mut level) = (Instant::now() + COMPACTION_WAIT_MAX, Level::Strong);
+        while self.serving_state.leader() != 0 && Instant::now() < wait_deadline {
+            // The first read is linearizable: another member may have acknowledged the compaction.
+            let deadline = Instant::now() + Duration::from_secs(2);
+            if self.read(level, Footprint::Everything, deadline, Kv::is_compacting).await == Ok(false) {
+                return;
+            }
+            level = Level::Eventual;
+            tokio::time::sleep(COMPACTION_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns access to the state in the engine. It includes every write acknowledged so far, if the other members respond before the
+    /// deadline.
+    pub async fn snapshot_source(&self, deadline: Instant) -> Result<SnapshotSource, StoreRequestError> {
+        self.group.snapshot_source_until(deadline).await.map_err(|refused| self.to_store_error(refused))
+    }
+
+    fn reply_body(&self, answer: Answer) -> Result<Bytes, StoreRequestError> {
+        answer.map(|reply| reply.body).map_err(|refused| self.to_store_error(refused))
+    }
+
+    /// Converts a rejection by the replica, taking the state of the node into account.
+    pub fn to_store_error(&self, refused: Refused) -> StoreRequestError {
+        match refused {
+            Refused::Busy => StoreRequestError::Busy,
+            Refused::Unknown if self.group.is_closed() => StoreRequestError::Stopped,
+            Refused::Expired | Refused::Unknown if self.serving_state.leader() == 0 => StoreRequestError::NoLeader,
+            Refused::Expired | Refused::Unknown => StoreRequestError::TimedOut,
+            Refused::Stopping => StoreRequestError::Stopped,
+            Refused::NoSession => StoreRequestError::Unsupported("the session is not known"),
+            Refused::NeedsQuery => StoreRequestError::Unsupported("a namespace ordered per key can read only one key at a time"),
+            Refused::TooLarge => StoreRequestError::Unsupported("the command is larger than a message can carry"),
+        }
+    }
+}
+
+/// Whether a command may grow the store. When the disk is full, other commands still succeed by using the reserve.
+pub(crate) fn needs_space(command: &Bytes) -> bool {
+    Command::from_bytes(command).map_or(true, |command| command.may_grow_store())
+}
+
+/// The footprint of a read of the whole namespace. Every write takes the next revision, so a narrower footprint would not avoid conflicts.
+pub fn full_read_footprint() -> Footprint {
+    Footprint::Spans { reads: vec![Span::From(Bytes::new())], writes: Vec::new() }
+}

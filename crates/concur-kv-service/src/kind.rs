@@ -1,0 +1,77 @@
+//! The store's [`Kind`]: creates the state machine, the handle and the background tasks of each store.
+
+use crate::auth_cache::TOKEN_TTL;
+use crate::handle::StoreHandle;
+use crate::loader::background_loader;
+use crate::tasks::{StoreTasks, StoreTasksOptions};
+use crate::watch::{Hub, HubLimits};
+use concur_core::Ordering;
+use concur_kv::{Kv, Retention};
+use concur_node::handle::Handle;
+use concur_node::{Attachment, GroupContext, GroupOptions, Kind, Kinds, LocalReplica};
+use std::time::Duration;
+
+/// The options of all stores of a node.
+#[derive(Debug, Clone)]
+pub struct StoreOptions {
+    /// The quota that this node proposes when it leads.
+    pub quota_bytes: u64,
+    /// The history retention policy.
+    pub retention: Retention,
+    /// The interval of progress notifications for idle watchers that requested them.
+    pub notify_interval: Duration,
+    /// How long a simple auth token lives after its last use.
+    pub token_ttl: Duration,
+}
+
+impl Default for StoreOptions {
+    fn default() -> Self {
+        let (quota_bytes, notify_interval) = (concur_kv::Config::default().quota_bytes, HubLimits::default().notify_interval);
+        Self { quota_bytes, retention: Retention::Everything, notify_interval, token_ttl: TOKEN_TTL }
+    }
+}
+
+/// Returns a set of kinds whose default, `store`, is the key-value store. Its groups' service is a [`StoreHandle`].
+///
+/// The store's replica is instantiated here, so it is compiled once, with this crate's optimisation level.
+#[inline(never)]
+pub fn store_kinds(options: StoreOptions) -> Kinds {
+    Kinds::new("store", StoreKind(options))
+}
+
+struct StoreKind(StoreOptions);
+
+impl Kind for StoreKind {
+    type Machine = Kv;
+
+    fn create_machine(&self, group: &GroupOptions) -> Kv {
+        let ordering = match group.order {
+            Ordering::Total => concur_kv::Ordering::Total,
+            Ordering::Partial => concur_kv::Ordering::PerKey,
+        };
+        Kv::new(concur_kv::Config { ordering, quota_bytes: self.0.quota_bytes, ..concur_kv::Config::default() })
+    }
+
+    fn attach(&self, context: &GroupContext, handle: &Handle<Kv>, local: &mut LocalReplica<Kv>) -> Option<Attachment<Kv>> {
+        let StoreOptions { quota_bytes, retention, notify_interval, token_ttl } = self.0;
+        local.replica_mut().set_loader(background_loader);
+        let kv = local.replica().machine();
+        match kv.started_from_index() {
+            Ok(true) => tracing::info!("started from the stored index"),
+            Ok(false) => {}
+            Err(reason) => tracing::info!("scanned all values, because the stored index cannot be used: {reason}"),
+        }
+
+        let (store, serving_state, watches) = StoreHandle::new(handle.clone(), token_ttl);
+        serving_state.set_leader(0, local.replica().term());
+        serving_state.set_identity(local.identity());
+        // This must precede the first request, which would otherwise see auth as disabled and be admitted.
+        serving_state.auth().observe(kv.auth());
+        // Streams that need a leader end after three election timeouts without one, as in etcd.
+        let limits = HubLimits { notify_interval, leaderless_time_max: context.config.election * 3, ..HubLimits::default() };
+        let hub = Hub::new(limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());
+        let (state_file, last_alive_ms) = (context.state_file.clone(), context.last_alive_ms);
+        let tasks = StoreTasks::new(StoreTasksOptions { watches, serving_state, hub, retention, quota_bytes, state_file, last_alive_ms });
+        Some(Attachment { tasks: Box::new(tasks), service: Box::new(store) })
+    }
+}

@@ -1,0 +1,30 @@
+//! The key-value store as a kind of group: watches, lease expiry, quota, compaction and authentication.
+//!
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It knows no wire format.
+//!
+//! [`store_kinds`] registers the store with a node. Each of its groups then offers a [`StoreHandle`], through which frontends read, write
+//! and [`watch`]. The `auth` module identifies their users.
+
+// Some items are used only by authentication, which needs the `auth` feature.
+#![cfg_attr(not(feature = "auth"), allow(dead_code))]
+
+#[cfg(feature = "auth")]
+pub mod auth;
+mod auth_cache;
+mod handle;
+mod kind;
+mod lease_expiry;
+mod loader;
+mod serving_state;
+mod status;
+mod tasks;
+pub mod watch;
+
+pub use auth_cache::{AuthCache, TOKEN_TTL};
+pub use handle::{StoreHandle, StoreRequestError, WatchRequests, full_read_footprint};
+pub use kind::{StoreOptions, store_kinds};
+pub use serving_state::ServingState;
+pub use status::{Member, Status, alarm_name};
+
+/// The version of etcd whose semantics the store implements.
+pub const ETCD_VERSION: &str = "3.7.0";

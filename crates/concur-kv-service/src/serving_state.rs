@@ -1,0 +1,144 @@
+//! `ServingState` holds what every request needs without a round trip to the driver: the leader, and whether requests are being served.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::auth_cache::AuthCache;
+use concur_node::Identity;
+
+/// The state that requests read without a round trip to the driver, which keeps it up to date.
+#[derive(Debug, Default)]
+pub struct ServingState {
+    leader: AtomicU64,
+    term: AtomicU64,
+    leader_changes: AtomicU64,
+    cluster_id: AtomicU64,
+    member_id: AtomicU64,
+    is_stopping: AtomicBool,
+    is_removed: AtomicBool,
+    /// Whether client requests are held back because the node has just started.
+    holds_clients: watch::Sender<bool>,
+    /// Whether there has been no leader for so long that streams that require one must end.
+    leader_lost: watch::Sender<bool>,
+    /// Whether commands that need disk space are rejected.
+    full: AtomicBool,
+    auth: AuthCache,
+}
+
+impl ServingState {
+    /// The state of a node that has just started.
+    pub(super) fn new(token_ttl: Duration) -> Self {
+        Self { auth: AuthCache::new(token_ttl), ..Self::default() }
+    }
+
+    /// Whether commands that need disk space are rejected.
+    pub fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the disk is full.
+    pub fn set_full(&self, full: bool) {
+        self.full.store(full, Ordering::Relaxed);
+    }
+
+    /// The leader's member id, or 0.
+    pub fn leader(&self) -> u64 {
+        self.leader.load(Ordering::Relaxed)
+    }
+
+    /// The leader's term.
+    pub fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+
+    /// The client-visible ids, once the driver has set them.
+    pub fn identity(&self) -> Option<Identity> {
+        let identity = Identity { cluster: self.cluster_id.load(Ordering::Relaxed), member: self.member_id.load(Ordering::Relaxed) };
+        (identity.member != 0).then_some(identity)
+    }
+
+    pub(crate) fn set_identity(&self, identity: Identity) {
+        self.cluster_id.store(identity.cluster, Ordering::Relaxed);
+        self.member_id.store(identity.member, Ordering::Relaxed);
+    }
+
+    /// The number of leader changes seen.
+    pub fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the node is stopping.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Sets the leader (0 if unknown) and its term. The term never decreases.
+    pub fn set_leader(&self, leader: u64, term: u64) {
+        let before = self.leader.swap(leader, Ordering::Relaxed);
+        if leader != 0 && leader != before {
+            self.leader_changes.fetch_add(1, Ordering::Relaxed);
+            self.set_leader_lost(false);
+        }
+        self.term.fetch_max(term, Ordering::Relaxed);
+    }
+
+    /// Whether the node has been removed from this namespace.
+    pub fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the node has been removed.
+    pub fn set_removed(&self, removed: bool) {
+        self.is_removed.store(removed, Ordering::Relaxed);
+    }
+
+    /// Whether client requests are held back: a node that has just started may not yet have applied all writes that it acknowledged
+    /// earlier.
+    pub fn holds_clients(&self) -> bool {
+        *self.holds_clients.borrow()
+    }
+
+    /// Waits until clients are served.
+    pub async fn wait_until_serving(&self) {
+        // This cannot fail: `self` owns the sender.
+        let _ = self.holds_clients.subscribe().wait_for(|holds| !holds).await;
+    }
+
+    /// Holds client requests back until [`ServingState::serve_clients`] is called.
+    pub fn hold_clients(&self) {
+        self.holds_clients.send_replace(true);
+    }
+
+    /// Releases the waiting clients.
+    pub fn serve_clients(&self) {
+        self.holds_clients.send_if_modified(std::mem::take);
+    }
+
+    /// Whether there has been no leader for so long that streams that require one must end.
+    pub fn is_leader_lost(&self) -> bool {
+        *self.leader_lost.borrow()
+    }
+
+    /// Waits until streams that require a leader must end.
+    pub async fn leader_lost(&self) {
+        let _ = self.leader_lost.subscribe().wait_for(|is_lost| *is_lost).await;
+    }
+
+    /// Sets whether the leader has been missing for too long.
+    pub fn set_leader_lost(&self, is_lost: bool) {
+        self.leader_lost.send_if_modified(|current| std::mem::replace(current, is_lost) != is_lost);
+    }
+
+    /// The cache of auth settings and tokens.
+    pub fn auth(&self) -> &AuthCache {
+        &self.auth
+    }
+
+    /// Marks the node as stopping, and releases the waiting clients.
+    pub fn set_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        self.serve_clients();
+    }
+}

@@ -1,0 +1,107 @@
+//! The status of a store and its members, as frontends report it.
+
+use concur_core::{Epoch, ReplicaId};
+use concur_kv::AlarmKind;
+use concur_node::handle::{GroupStatus, MemberStatus};
+
+/// A member as etcd's clients see it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Member {
+    /// The member's id.
+    pub id: u64,
+    /// The member's name; empty until its first start.
+    pub name: String,
+    /// The member's peer URLs.
+    pub peer_urls: Vec<String>,
+    /// The member's client URLs.
+    pub client_urls: Vec<String>,
+    /// Whether the member is a non-voter.
+    pub observer: bool,
+    /// The member's replica id in the group.
+    pub replica_id: ReplicaId,
+}
+
+impl From<MemberStatus> for Member {
+    fn from(status: MemberStatus) -> Self {
+        let name = status.name().to_owned();
+        let MemberStatus { member, node, client_urls, .. } = status;
+        let peer_urls = urls(&member.peer);
+        let client_urls = if client_urls.is_empty() { urls(&member.client) } else { client_urls };
+        Self { id: node, name, peer_urls, client_urls, observer: !member.role.votes(), replica_id: member.id }
+    }
+}
+
+/// Converts an address to a list of URLs, which is empty if the address is.
+fn urls(address: &str) -> Vec<String> {
+    if address.is_empty() { Vec::new() } else { vec![concur_tls::url(address)] }
+}
+
+/// The status of a node and one of its stores.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Status {
+    /// The current epoch.
+    pub epoch: Epoch,
+    /// The current strategy.
+    pub strategy: &'static str,
+    /// The leader's member id, or 0.
+    pub leader: u64,
+    /// The leader's term.
+    pub term: u64,
+    /// The number of commands or batches committed in this epoch.
+    pub decided: u64,
+    /// The number of those that are applied.
+    pub executed: u64,
+    /// The number of uncommitted proposals.
+    pub pending: u64,
+    /// The total number of failed proposals.
+    pub failed: u64,
+    /// Whether this node is a non-voter.
+    pub observer: bool,
+    /// All members, sorted by replica id.
+    pub members: Vec<Member>,
+    /// The size of the storage on disk.
+    pub storage_bytes: u64,
+    /// The part of `storage_bytes` that is in use.
+    pub storage_used_bytes: u64,
+    /// Descriptions of current errors.
+    pub errors: Vec<String>,
+    /// The group's feature level.
+    pub level: u32,
+}
+
+impl Status {
+    /// The equivalent of etcd's Raft index. It never decreases and is the same on all members.
+    pub fn applied_index(&self) -> u64 {
+        const INDEXES_PER_EPOCH: u64 = 1_000_000_000_000;
+        self.epoch.0.saturating_mul(INDEXES_PER_EPOCH).saturating_add(self.executed)
+    }
+}
+
+impl From<GroupStatus> for Status {
+    fn from(group: GroupStatus) -> Self {
+        Self {
+            epoch: Epoch(group.epoch),
+            strategy: group.strategy,
+            leader: group.leader,
+            term: group.term,
+            decided: group.executed + group.behind,
+            executed: group.executed,
+            pending: group.pending,
+            failed: group.failed,
+            observer: !group.voters.contains(&group.node),
+            members: group.members.into_iter().map(Member::from).collect(),
+            storage_bytes: group.storage_bytes,
+            storage_used_bytes: group.storage_used_bytes,
+            errors: group.errors,
+            level: group.configuration.level,
+        }
+    }
+}
+
+/// An alarm's name, as operators see it.
+pub fn alarm_name(kind: AlarmKind) -> &'static str {
+    match kind {
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    }
+}

@@ -1,0 +1,92 @@
+//! A single watch that is read response by response. The native API and applications that embed a member use it.
+
+use super::{Change, Response, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue};
+use crate::handle::{StoreHandle, StoreRequestError};
+use bytes::Bytes;
+use tokio_stream::StreamExt;
+
+/// The maximum number and total size of the responses queued for a reader.
+const RESPONSES_MAX: usize = 16;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// One change of a key.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KeyChange {
+    /// The key.
+    pub key: Bytes,
+    /// The new value, or `None` if the key was deleted.
+    pub value: Option<Bytes>,
+    /// The revision of the change.
+    pub revision: u64,
+    /// The previous value, if it was requested and existed; otherwise empty.
+    pub previous: Bytes,
+}
+
+/// One response of a watch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WatchUpdate {
+    /// Zero or more changes, and the revision up to which all changes have now been sent.
+    Changes(Vec<KeyChange>, u64),
+    /// The requested history was compacted; this is the oldest remaining revision.
+    Compacted(u64),
+    /// The watch ended for this reason, and would end on any other member too.
+    Ended(String),
+    /// This member can no longer serve the watch, but another may.
+    Unavailable(String),
+}
+
+/// A watch on a stream of its own.
+#[derive(Debug)]
+pub struct Subscription {
+    start: i64,
+    receiver: ResponseReceiver,
+}
+
+impl Subscription {
+    /// Creates a watch. If `needs_leader` is set, the watch ends after three election timeouts without a leader.
+    pub async fn open(store: &StoreHandle, create: WatchSpec, needs_leader: bool) -> Result<Self, StoreRequestError> {
+        let stream = StreamId::next();
+        let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
+        let start = create.start;
+        for action in [WatchAction::Open { sender, needs_leader }, WatchAction::Create(create)] {
+            store.watch(WatchRequest { stream, action }).await?;
+        }
+        Ok(Self { start, receiver })
+    }
+
+    /// The next response; `None` after the end. The first confirms that the watch was created.
+    pub async fn next(&mut self) -> Option<WatchUpdate> {
+        Some(match self.receiver.next().await? {
+            Ok(response) => to_update(self.start, &response),
+            Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
+        })
+    }
+}
+
+fn to_update(start: i64, response: &Response) -> WatchUpdate {
+    let current = response.revision.0;
+    let (changes, seen) = match &response.kind {
+        ResponseKind::CreateFailed(reason) => return WatchUpdate::Ended(reason.to_string()),
+        ResponseKind::Cancelled => return WatchUpdate::Ended("the watch was cancelled".into()),
+        ResponseKind::Aborted(reason) => return WatchUpdate::Ended(reason.clone()),
+        ResponseKind::Compacted(oldest) => return WatchUpdate::Compacted(revision_to_u64(oldest.0)),
+        // Changes from before the watch was created may still follow.
+        ResponseKind::Created => (&[][..], if start > 0 { current.min(start - 1) } else { current }),
+        ResponseKind::Changes { changes, .. } => (&changes[..], changes.last().map_or(current, |last| last.revision().0)),
+    };
+    WatchUpdate::Changes(changes.iter().map(|change| key_change(change)).collect(), revision_to_u64(seen))
+}
+
+fn key_change(change: &Change) -> KeyChange {
+    let kv = change.key_value();
+    KeyChange {
+        key: kv.key,
+        value: (!change.is_delete()).then_some(kv.value),
+        revision: revision_to_u64(kv.mod_revision.0),
+        previous: change.previous().map(|kv| kv.value.clone()).unwrap_or_default(),
+    }
+}
+
+fn revision_to_u64(revision: i64) -> u64 {
+    u64::try_from(revision).unwrap_or(0)
+}

@@ -1,0 +1,130 @@
+//! Watches: the delivery of a store's changes to its watchers.
+//!
+//! Each namespace has one [`Hub`], which runs on the node's thread. After every step that applies commands, the driver calls
+//! [`Hub::advance`] with the state. The hub finds the watchers of the changed keys, shares each [`Change`] among them, and pushes responses
+//! into each stream's bounded [`queue`](ResponseSender).
+//!
+//! The hub never blocks. A watcher whose queue is full becomes *lagging*: it leaves the index and is served from the store's history in
+//! slices once there is capacity. A watcher created at a past revision starts as lagging. It returns to the index when it has caught up. A
+//! watcher that lags behind the compacted revision is cancelled with that revision.
+//!
+//! Ids and the order of responses follow etcd: `created` precedes events, all events of one revision are in one response unless the watcher
+//! accepts fragments, and a progress response is sent only after all earlier events.
+//!
+//! The hub stores no events and performs no I/O; time is an argument of [`Hub::tick`].
+
+mod events;
+pub(crate) mod hub;
+mod index;
+mod queue;
+mod response;
+
+pub use events::{KeyChange, Subscription, WatchUpdate};
+pub use hub::{Hub, HubLimits};
+pub use queue::Backlog;
+pub use queue::{ResponseReceiver, ResponseSender, queue};
+pub use response::{Change, CreateError, NO_WATCH, Response, ResponseKind, StreamEndReason};
+
+use bytes::Bytes;
+use concur_kv::Account;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+/// A gauge that can be shared between threads.
+#[derive(Debug, Default)]
+pub struct AtomicGauge(AtomicI64);
+
+impl AtomicGauge {
+    fn add(&self, delta: i64) {
+        self.0.fetch_add(delta, Ordering::Relaxed);
+    }
+
+    /// The current value.
+    pub fn get(&self) -> i64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The statistics of a hub.
+#[derive(Debug, Default)]
+pub struct WatchStats {
+    /// The number of open streams.
+    pub streams: AtomicGauge,
+    /// The number of watchers on all streams.
+    pub watchers: AtomicGauge,
+    /// The number of lagging watchers.
+    pub lagging: AtomicGauge,
+    /// The total number of events sent.
+    pub events_sent: AtomicU64,
+}
+
+/// The id of one client's watch stream, unique in a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId(pub u64);
+
+impl StreamId {
+    /// Returns an id that is unique within this process.
+    pub fn next() -> Self {
+        static STREAMS: AtomicU64 = AtomicU64::new(1);
+        Self(STREAMS.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+/// A request from a stream to the hub.
+#[derive(Debug)]
+pub struct WatchRequest {
+    /// The requesting stream.
+    pub stream: StreamId,
+    /// The requested action.
+    pub action: WatchAction,
+}
+
+/// The actions that a stream can request.
+#[derive(Debug)]
+pub enum WatchAction {
+    /// Registers the stream; always its first request.
+    Open {
+        /// The queue for the stream's responses.
+        sender: ResponseSender,
+        /// Whether the stream must end when no leader is known.
+        needs_leader: bool,
+    },
+    /// Creates a watch.
+    Create(WatchSpec),
+    /// Cancels a watch.
+    Cancel(i64),
+    /// Requests the revision up to which all events have been sent.
+    Progress,
+    /// Reports that the stream's queue has capacity again.
+    Drained,
+    /// Removes the stream.
+    Close,
+    /// Ends the stream with this error, because its request cannot be decoded.
+    Fail(StreamEndReason),
+}
+
+/// The parameters of a new watch.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct WatchSpec {
+    /// The watch id, or 0 to use the next free one.
+    pub id: i64,
+    /// The key, or the start of the range. An empty key means the smallest key.
+    pub key: Bytes,
+    /// As in a range request: empty for a single key, or one zero byte for all keys from `key` on.
+    pub range_end: Bytes,
+    /// The first revision to watch, or 0 for the next one.
+    pub start: i64,
+    /// Filter out put events.
+    pub no_put: bool,
+    /// Filter out delete events.
+    pub no_delete: bool,
+    /// Include the previous value in each event.
+    pub prev_kv: bool,
+    /// Whether one revision may be split over several responses.
+    pub fragment: bool,
+    /// Whether to send progress notifications while the watch is idle.
+    pub progress_notify: bool,
+    /// The user. As in etcd, permissions are checked only when the watch begins.
+    pub caller: Account,
+    /// Why authentication failed, if it did.
+    pub auth_error: Option<String>,
+}

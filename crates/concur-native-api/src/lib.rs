@@ -1,0 +1,420 @@
+//! The native API: commands with sessions, reads at a chosen level, and watches, for any namespace and state machine.
+//!
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable.
+//!
+//! Commands and queries are bytes in the encoding of the namespace's state machine. A request for a namespace in which this node does not
+//! vote is rejected with the names of its voters.
+//!
+//! The status code tells the client how to retry:
+//!
+//! - `ResourceExhausted`, `Unavailable`: the request had no effect.
+//! - `DeadlineExceeded`: the request may still take effect.
+//! - `Aborted`: the session is unknown, and the request had no effect.
+//! - `FailedPrecondition`: try another node.
+//! - Any other code: every node would reject the request.
+//!
+//! If a store has auth enabled, a request carries a token from etcd's API, and its command or query runs with that user's permissions.
+//! Membership changes and snapshots require the role `root`, and everything else requires a user. Namespaces share a node's network and
+//! disk, so while auth is enabled in the primary namespace, administering any other namespace requires that `root` too.
+//!
+//! A read specifies its level, and a [`ReadToken`] if the level needs one. The response's stamp has the level served, which is weaker only
+//! if the request allows degrading, and a token that also covers this response.
+//!
+//! On the wire an omitted level means `STRONG`. To use the namespace's default level, a read sets the metadata `concur-level: namespace`,
+//! and the response returns the level served in the same header. A member that ignores the header serves a strong read.
+
+mod access;
+mod large_range;
+
+mod service;
+mod snapshot;
+mod watch;
+
+pub use service::NativeService;
+
+use access::{Requirement, is_auth_enabled, store_of};
+
+use concur_kv_service::auth::Authenticator;
+
+use concur_kv_grpc::token_refusal_status;
+
+use bytes::Bytes;
+use concur_core::{Freshness, ReadToken, SessionId, Wire};
+use concur_node::handle::{GroupStatus, MemberStatus, ReadOptions, TokenRequest};
+use concur_node::{GroupEntry, Groups, Identity};
+use concur_peers::{Change, Outcome};
+use concur_proto::concur::v1 as pb;
+use concur_proto::concur::v1::concur_server::Concur;
+use concur_replica::{Refused, SessionPosition, Stamp as ReplicaStamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The header with which a read selects the namespace's default level.
+const LEVEL_HEADER: &str = "concur-level";
+
+/// How long a node tries to catch up before it sends a snapshot of its current state.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+
+/// The native API of one node.
+#[derive(Clone)]
+pub(crate) struct NativeFrontend {
+    shared: Arc<Shared>,
+}
+
+/// The groups that the native API serves, and the node that serves them.
+#[derive(Debug)]
+pub struct NativeContext {
+    /// The client-visible ids at startup.
+    pub identity: Identity,
+    /// The node's primary namespace, if it is a store on this node. Its `root` user administers the others.
+    pub primary_store: Option<String>,
+    /// The member's name.
+    pub name: String,
+    /// The member's region, or empty.
+    pub region: String,
+    /// The request timeout, unless the client's deadline is shorter.
+    pub request_time_max: Duration,
+    /// The largest command.
+    pub request_bytes_max: usize,
+    /// The groups on this node.
+    pub groups: Groups,
+    /// The default read level, by namespace. Unlisted namespaces use `strong`.
+    pub default_read_levels: BTreeMap<String, Freshness>,
+    /// The namespaces that any member may host.
+    pub unrestricted: BTreeSet<String>,
+    /// The voters of each configured namespace, for redirecting clients if it is not on this node.
+    pub voter_names: BTreeMap<String, String>,
+}
+
+struct Shared {
+    context: NativeContext,
+    /// Authenticates callers.
+    authenticator: Arc<Authenticator>,
+    /// Allows one snapshot at a time, because each is a copy of the state.
+    snapshot_permits: Arc<Semaphore>,
+}
+
+impl std::ops::Deref for Shared {
+    type Target = NativeContext;
+
+    fn deref(&self) -> &NativeContext {
+        &self.context
+    }
+}
+
+impl std::fmt::Debug for NativeFrontend {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Native({})", self.shared.name)
+    }
+}
+
+impl NativeFrontend {
+    pub(crate) fn new(context: NativeContext, authenticator: Arc<Authenticator>) -> Self {
+        Self { shared: Arc::new(Shared { context, authenticator, snapshot_permits: Arc::new(Semaphore::new(1)) }) }
+    }
+
+    #[allow(clippy::result_large_err)]
+    fn namespace(&self, name: &str) -> Result<Arc<GroupEntry>, Status> {
+        let name = if name.is_empty() { "default" } else { name };
+        match self.shared.groups.get(name) {
+            Some(group) => Ok(group),
+            None => Err(match self.shared.voter_names.get(name) {
+                Some(voters) => Status::failed_precondition(format!("namespace `{name}` is not on this node; use one of {voters}")),
+                None => Status::not_found(format!("there is no namespace `{name}`")),
+            }),
+        }
+    }
+
+    fn primary_store(&self) -> Option<Arc<GroupEntry>> {
+        self.shared.groups.get(self.shared.primary_store.as_ref()?)
+    }
+
+    fn identity(&self) -> Identity {
+        self.primary_store().and_then(|group| store_of(&group)?.serving_state().identity()).unwrap_or(self.shared.identity)
+    }
+
+    fn timeout(&self, deadline_ms: u32) -> Duration {
+        let requested = Duration::from_millis(u64::from(deadline_ms));
+        if requested.is_zero() { self.shared.request_time_max } else { requested.min(self.shared.request_time_max) }
+    }
+
+    fn stamp(&self, namespace: &str, stamp: ReplicaStamp, level: Freshness, token: &ReadToken) -> Option<pb::Stamp> {
+        let level = match level {
+            Freshness::Strong => pb::Level::Strong,
+            Freshness::Bounded(_) => pb::Level::Bounded,
+            Freshness::Causal => pb::Level::Causal,
+            Freshness::Monotonic => pb::Level::Monotonic,
+            Freshness::ReadYourWrites => pb::Level::ReadYourWrites,
+            Freshness::Eventual => pb::Level::Eventual,
+        };
+        Some(pb::Stamp {
+            level: level as i32,
+            namespace: namespace.to_owned(),
+            epoch: stamp.epoch.0,
+            position: stamp.position,
+            node: self.identity().member,
+            region: self.shared.region.clone(),
+            name: self.shared.name.clone(),
+            token: if token.is_empty() { Bytes::new() } else { token.to_bytes() },
+        })
+    }
+}
+
+impl NativeFrontend {
+    /// The stamp of a strongly consistent response.
+    fn strong_stamp(&self, namespace: &str, stamp: ReplicaStamp) -> Option<pb::Stamp> {
+        self.stamp(namespace, stamp, Freshness::Strong, &ReadToken::default())
+    }
+}
+
+#[tonic::async_trait]
+impl Concur for NativeFrontend {
+    type WatchStream = ReceiverStream<Result<pb::WatchReply, Status>>;
+    type SnapshotStream = ReceiverStream<Result<pb::SnapshotPart, Status>>;
+
+    async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
+        let credentials = access::credentials_of(&request);
+        let request = request.into_inner();
+        let group = self.namespace(&request.namespace)?;
+        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        self.authorize_admin(&group, &credentials).await?;
+        let change = Change::from_bytes(&request.change).map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
+        let reply = namespace.change(change, self.timeout(request.deadline_ms)).await.map_err(refusal_status)?;
+        let outcome = match Outcome::from_bytes(&reply.body) {
+            Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
+            _ => reply.body,
+        };
+        Ok(Response::new(pb::ChangeReply { outcome, stamp: self.strong_stamp(name, reply.stamp) }))
+    }
+
+    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
+        let credentials = access::credentials_of(&request);
+        let request = request.into_inner();
+        let group = self.namespace(&request.namespace)?;
+        let namespace = group.any_handle();
+        // A namespace with its own auth controls who may snapshot it.
+        match is_auth_enabled(&group) {
+            true => self.authorize(&group, &credentials, Requirement::Root).await?,
+            false => self.authorize_admin(&group, &credentials).await?,
+        }
+        let status = namespace.status().await.map_err(refusal_status)?;
+        let busy =
+            || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
+        let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy())?;
+        let source = namespace.snapshot_source(CATCH_UP_MAX).await.map_err(refusal_status)?;
+        let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
+        Ok(Response::new(snapshot::stream(origin, source, permit)))
+    }
+
+    async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {
+        let credentials = access::credentials_of(&request);
+        let request = request.into_inner();
+        let group = self.namespace(&request.namespace)?;
+        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        self.authorize(&group, &credentials, Requirement::User).await?;
+        if request.session == 0 {
+            return Err(Status::invalid_argument("the session id must not be 0"));
+        }
+        let timeout = self.timeout(request.deadline_ms);
+        let reply = namespace.open_session(SessionId(request.session), timeout).await.map_err(refusal_status)?;
+        Ok(Response::new(pb::OpenSessionReply { stamp: self.strong_stamp(name, reply.stamp) }))
+    }
+
+    async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
+        let credentials = access::credentials_of(&request);
+        let request = request.into_inner();
+        let group = self.namespace(&request.namespace)?;
+        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        if request.command.len() > self.shared.request_bytes_max {
+            return Err(Status::invalid_argument(format!(
+                "the command is too large: the limit is {} bytes",
+                self.shared.request_bytes_max
+            )));
+        }
+        let (number, received_below) = (request.number, request.received_below);
+        if number > SessionPosition::NUMBER_MAX {
+            return Err(Status::invalid_argument(format!("a command's sequence number must be at most {}", SessionPosition::NUMBER_MAX)));
+        }
+        if received_below > number {
+            return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
+        }
+        let session = SessionId(request.session);
+        let in_session = (request.session != 0).then_some(SessionPosition { session, number, received_below });
+        let command = self.authenticated_command(&group, &credentials, request.command).await?;
+        let operation = TokenRequest::Write { session: in_session, body: command };
+        let answer = namespace.with_token(parse_token(&request.token)?, operation, self.timeout(request.deadline_ms)).await;
+        let is_full = store_of(&group).is_some_and(|store| store.serving_state().is_full());
+        let (reply, token) = answer.map_err(|reason| {
+            token_refusal_status(reason, |reason| match reason {
+                Refused::Busy if is_full => {
+                    Status::resource_exhausted("this member's disk is full or too slow: it rejects writes that need space")
+                }
+                reason => refusal_status(reason),
+            })
+        })?;
+        Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp: self.stamp(name, reply.stamp, Freshness::Strong, &token) }))
+    }
+
+    async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
+        let uses_default_level = request.get_ref().level == pb::Level::Strong as i32
+            && request.metadata().get(LEVEL_HEADER).is_some_and(|level| level == "namespace");
+        let credentials = access::credentials_of(&request);
+        let request = request.into_inner();
+        let group = self.namespace(&request.namespace)?;
+        let (name, namespace) = (group.name.as_str(), group.any_handle());
+        let level = match pb::Level::try_from(request.level) {
+            Ok(pb::Level::Strong) => Freshness::Strong,
+            Ok(pb::Level::Bounded) => Freshness::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
+            Ok(pb::Level::Causal) => Freshness::Causal,
+            Ok(pb::Level::Monotonic) => Freshness::Monotonic,
+            Ok(pb::Level::ReadYourWrites) => Freshness::ReadYourWrites,
+            Ok(pb::Level::Eventual) => Freshness::Eventual,
+            Err(_) => return Err(Status::invalid_argument("unknown read level")),
+        };
+        let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
+        let timeout = self.timeout(request.deadline_ms);
+        let options = ReadOptions { level: (!uses_default_level).then_some(level), degrade: request.degrade };
+        let default = self.shared.default_read_levels.get(name).copied().unwrap_or_default();
+        let (served, answer) = namespace.read(client_token, options, default, body.clone(), timeout).await;
+        let (reply, token) = answer.map_err(|reason| token_refusal_status(reason, refusal_status))?;
+        let mut response = Response::new(pb::ReadReply::default());
+        match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
+            None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served, &token) },
+            Some(range) => {
+                let covered = namespace.with_token(token, TokenRequest::Refresh { is_write: false }, timeout).await;
+                let (reply, token) = covered.map_err(|reason| token_refusal_status(reason, refusal_status))?;
+                let reply = pb::ReadReply { answer: Bytes::new(), stamp: self.stamp(name, reply.stamp, served, &token) };
+                response.extensions_mut().insert(large_range::StreamedRange { range, reply });
+            }
+        }
+        if uses_default_level && let Ok(text) = served.to_string().replace('µ', "u").parse() {
+            response.metadata_mut().insert(LEVEL_HEADER, text);
+        }
+        Ok(response)
+    }
+
+    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
+        let credentials = access::credentials_of(&request);
+        Ok(Response::new(watch::serve(self.clone(), credentials, request.into_inner())))
+    }
+
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
+        let credentials = access::credentials_of(&request);
+        // While the primary store has auth enabled, its users may see the status of every namespace.
+        let (entries, guarded_primary) = (self.shared.groups.all(), self.primary_store().filter(|group| is_auth_enabled(group)));
+        for group in guarded_primary.as_ref().map_or(&entries[..], std::slice::from_ref) {
+            self.authorize(group, &credentials, Requirement::User).await?;
+        }
+        let mut groups = Vec::new();
+        for group in &entries {
+            match group.any_handle().status().await {
+                Ok(status) => groups.push(status),
+                // The group was stopped since it was listed.
+                Err(_) if !self.shared.groups.get(&group.name).is_some_and(|current| Arc::ptr_eq(&current, group)) => {}
+                Err(refused) => return Err(refusal_status(refused)),
+            }
+        }
+        unify_member_ids(&mut groups, self.shared.primary_store.as_deref());
+        let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted)).collect();
+        Ok(Response::new(pb::StatusReply {
+            cluster: self.identity().cluster,
+            node: self.identity().member,
+            name: self.shared.name.clone(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            groups,
+        }))
+    }
+}
+
+/// A node that was added to several namespaces has an id in each. Reports the id from the primary namespace, or else from the first namespace
+/// that has the node.
+fn unify_member_ids(groups: &mut [GroupStatus], primary_namespace: Option<&str>) {
+    let mut by_name = BTreeMap::new();
+    for group in groups.iter().filter(|group| Some(group.namespace.as_str()) == primary_namespace).chain(groups.iter()) {
+        for status in &group.members {
+            by_name.entry(status.member.name.clone()).or_insert(status.node);
+        }
+    }
+    for group in groups {
+        let unified: BTreeMap<u64, u64> = group.members.iter().map(|status| (status.node, by_name[&status.member.name])).collect();
+        let members = group.members.iter_mut().map(|status| &mut status.node);
+        for id in members.chain(&mut group.voters).chain([&mut group.leader, &mut group.follows, &mut group.node]) {
+            *id = unified.get(id).copied().unwrap_or(*id);
+        }
+    }
+}
+
+fn group_to_proto(group: GroupStatus, unrestricted: &BTreeSet<String>) -> pb::GroupStatus {
+    // Clients refer to members by their displayed names.
+    let mut configuration = group.configuration.for_clients();
+    for member in &mut configuration.members {
+        if let Some(status) = group.members.iter().find(|status| status.member.id == member.id) {
+            status.name().clone_into(&mut member.name);
+        }
+    }
+    pb::GroupStatus {
+        unrestricted: unrestricted.contains(&group.namespace),
+        alarms: group.alarms.into_iter().map(String::from).collect(),
+        namespace: group.namespace,
+        strategy: group.strategy.into(),
+        epoch: group.epoch,
+        leader: group.leader,
+        term: group.term,
+        decided: group.executed + group.behind,
+        executed: group.executed,
+        revision: group.revision,
+        voters: group.voters,
+        observers: group.members.iter().filter(|member| !member.member.role.votes()).map(|member| member.node).collect(),
+        feature_level: group.configuration.level,
+        removed: group.configuration.removed.iter().map(|(name, _)| name.clone()).collect(),
+        configuration: configuration.to_bytes(),
+        role: group.seat.into(),
+        change: group.change.unwrap_or_default(),
+        lead_waits: group.lead_waits.unwrap_or_default(),
+        passage_us: group.passage.map_or(0, |passage| u64::try_from(passage.as_micros()).unwrap_or(u64::MAX)),
+        follows: group.follows,
+        members: group.members.into_iter().map(member_to_proto).collect(),
+    }
+}
+
+fn member_to_proto(status: MemberStatus) -> pb::MemberStatus {
+    let name = status.name().to_owned();
+    let member = status.member;
+    pb::MemberStatus {
+        node: status.node,
+        role: member.role.name().into(),
+        name,
+        peer: member.peer,
+        client: member.client,
+        region: member.region,
+        weight: member.weight,
+        heard: status.heard,
+        epoch: status.epoch,
+        lag: status.lag,
+    }
+}
+
+/// Parses a request's read token. Empty bytes give an empty token.
+#[allow(clippy::result_large_err)]
+fn parse_token(bytes: &Bytes) -> Result<ReadToken, Status> {
+    if bytes.is_empty() {
+        return Ok(ReadToken::default());
+    }
+    ReadToken::from_bytes(bytes).map_err(|_| Status::invalid_argument("the token is damaged: send it back unmodified"))
+}
+
+/// The status for a request that the replica rejected.
+fn refusal_status(refused: Refused) -> Status {
+    let reason = refused.to_string();
+    match refused {
+        Refused::Busy => Status::resource_exhausted(reason),
+        Refused::Expired | Refused::Stopping => Status::unavailable(reason),
+        Refused::Unknown => Status::deadline_exceeded(reason),
+        Refused::NoSession => Status::aborted(reason),
+        Refused::NeedsQuery | Refused::TooLarge => Status::invalid_argument(reason),
+    }
+}

@@ -1,0 +1,149 @@
+//! Watches of the native API. One stream multiplexes watches on any namespaces that keep a history.
+//!
+//! Each watch is a stream of its namespace's [hub](crate::watch), with a task that converts events to replies. A slow client blocks those
+//! tasks and fills the hub's queues. The hub then serves it from the history.
+
+use super::NativeFrontend;
+use super::access::store_of;
+use concur_kv_service::auth::Credentials;
+use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
+use concur_proto::concur::v1 as pb;
+use pb::watch_request::Request as Asked;
+use std::collections::BTreeMap;
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+/// The maximum number of watches on one stream.
+const WATCHES_MAX: usize = 1024;
+/// The maximum number of replies queued for the client, across all watches of a stream.
+const REPLIES_MAX: usize = 64;
+
+type ReplySender = mpsc::Sender<Result<pb::WatchReply, Status>>;
+
+/// Serves one watch stream.
+pub(super) fn serve(
+    native: NativeFrontend,
+    credentials: Credentials,
+    requests: Streaming<pb::WatchRequest>,
+) -> ReceiverStream<Result<pb::WatchReply, Status>> {
+    let (replies, stream) = mpsc::channel(REPLIES_MAX);
+    let session = WatchSession { native, credentials, replies, tasks: JoinSet::new(), watches: BTreeMap::new() };
+    tokio::spawn(session.run(requests));
+    ReceiverStream::new(stream)
+}
+
+struct WatchSession {
+    native: NativeFrontend,
+    credentials: Credentials,
+    replies: ReplySender,
+    /// Aborting these tasks ends the watches.
+    tasks: JoinSet<()>,
+    watches: BTreeMap<u64, AbortHandle>,
+}
+
+impl WatchSession {
+    async fn run(mut self, mut requests: Streaming<pb::WatchRequest>) {
+        loop {
+            tokio::select! {
+                request = requests.message() => match request {
+                    Ok(Some(request)) => self.handle_request(request).await,
+                    // The client has half-closed the stream, but its watches continue.
+                    Ok(None) => break,
+                    Err(_) => return,
+                },
+                () = self.replies.closed() => return,
+                Some(_) = self.tasks.join_next() => self.watches.retain(|_, watch| !watch.is_finished()),
+            }
+        }
+        tokio::select! {
+            () = self.replies.closed() => {}
+            () = async { while self.tasks.join_next().await.is_some() {} } => {}
+        }
+    }
+
+    async fn handle_request(&mut self, request: pb::WatchRequest) {
+        match request.request {
+            Some(Asked::Create(create)) => {
+                let id = create.id;
+                if let Err(reason) = self.create(create).await {
+                    let _ = self.replies.send(Ok(end_reply(id, reason))).await;
+                }
+            }
+            Some(Asked::Cancel(cancel)) => {
+                if let Some(watch) = self.watches.remove(&cancel.id) {
+                    watch.abort();
+                    let _ = self.replies.send(Ok(end_reply(cancel.id, EndReason::Final("cancelled".into())))).await;
+                }
+            }
+            None => {}
+        }
+    }
+
+    async fn create(&mut self, create: pb::WatchCreate) -> Result<(), EndReason> {
+        if self.watches.contains_key(&create.id) {
+            return Err(EndReason::Final("the stream already has a watch with this id".into()));
+        }
+        if self.watches.len() >= WATCHES_MAX {
+            return Err(EndReason::Final(format!("too many watches: the limit is {WATCHES_MAX} per stream")));
+        }
+        let group = self.native.namespace(&create.namespace).map_err(|status| match status.code() {
+            tonic::Code::FailedPrecondition => EndReason::RetryElsewhere(status.message().to_owned()),
+            _ => EndReason::Final(status.message().to_owned()),
+        })?;
+        let Some(store) = store_of(&group) else {
+            return Err(EndReason::Final(format!("the namespace `{}` does not support watches", group.name)));
+        };
+        let start = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
+        let caller =
+            self.native.identify(&group, &self.credentials).await.map_err(|status| EndReason::Final(status.message().to_owned()))?;
+        let pb::WatchCreate { id, key, range_end, previous, .. } = create;
+        let request = WatchSpec { key, range_end, start, prev_kv: previous, caller, ..WatchSpec::default() };
+        let events = Subscription::open(store, request, true).await.map_err(|refusal| EndReason::RetryElsewhere(refusal.to_string()))?;
+        self.watches.insert(id, self.tasks.spawn(forward(id, events, self.replies.clone())));
+        Ok(())
+    }
+}
+
+/// Why a watch ended.
+enum EndReason {
+    /// The watch ended for the given reason, and a retry would not help.
+    Final(String),
+    /// It ended on this node; another node may serve it.
+    RetryElsewhere(String),
+}
+
+fn end_reply(id: u64, why: EndReason) -> pb::WatchReply {
+    let (reason, elsewhere) = match why {
+        EndReason::Final(reason) => (reason, false),
+        EndReason::RetryElsewhere(reason) => (reason, true),
+    };
+    pb::WatchReply { id, ended: reason, elsewhere, ..Default::default() }
+}
+
+/// Converts a watch's events to replies until either side ends.
+async fn forward(id: u64, mut events: Subscription, replies: ReplySender) {
+    while let Some(next_event) = events.next().await {
+        let reply = match next_event {
+            WatchUpdate::Changes(changes, revision) => {
+                pb::WatchReply { id, revision, events: changes.into_iter().map(event_to_proto).collect(), ..Default::default() }
+            }
+            WatchUpdate::Compacted(compacted) => {
+                pb::WatchReply { compacted, ..end_reply(id, EndReason::Final("the history at the start revision is compacted".into())) }
+            }
+            WatchUpdate::Ended(reason) => end_reply(id, EndReason::Final(reason)),
+            WatchUpdate::Unavailable(reason) => end_reply(id, EndReason::RetryElsewhere(reason)),
+        };
+        let is_last = !reply.ended.is_empty();
+        if replies.send(Ok(reply)).await.is_err() || is_last {
+            return;
+        }
+    }
+}
+
+fn event_to_proto(change: KeyChange) -> pb::WatchEvent {
+    let kind = if change.value.is_some() { pb::watch_event::Kind::Put } else { pb::watch_event::Kind::Delete };
+    let KeyChange { key, value, revision, previous } = change;
+    pb::WatchEvent { kind: kind as i32, key, value: value.unwrap_or_default(), revision, previous }
+}

@@ -1,0 +1,357 @@
+//! A node's configuration, and the group settings derived from them.
+
+use super::error::NodeError;
+use super::ids::{hash, member_id};
+#[cfg(feature = "serve")]
+use super::join::MembershipQuery;
+use super::join::{JoinRecord, JoinedGroup, added_namespaces};
+use super::peers::LocalIdentity;
+use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, Strategy};
+use concur_network::Volume;
+use concur_peers::{Configuration, Role};
+use concur_replica::Settings;
+use concur_store::dir::DataDir;
+#[cfg(feature = "serve")]
+use concur_tls::Dialer;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A member of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeMember {
+    /// The member's name.
+    pub name: String,
+    /// The member's region, or empty.
+    pub region: String,
+    /// The peer address: `host:port`, prefixed with `https://` for TLS. Empty for in-process members.
+    pub peer: String,
+    /// The client address in the same form, or empty if unknown.
+    pub client: String,
+}
+
+/// A group that a node is a member of.
+#[derive(Debug, Clone)]
+pub struct GroupOptions {
+    /// The group's id.
+    pub id: GroupId,
+    /// The group's namespace.
+    pub name: String,
+    /// The name of the group's [`Kind`](crate::Kind), or empty for the node's default kind.
+    pub kind: String,
+    /// The protocol.
+    pub strategy: Strategy,
+    /// Whether commands are ordered totally or per key.
+    pub order: Ordering,
+    /// The voters and their quorums.
+    pub quorums: QuorumSystem,
+    /// Which voters receive the messages of a quorum phase.
+    pub volume: Volume,
+    /// The log growth after which this group's records are replaced by a checkpoint.
+    pub checkpoint_bytes: u64,
+}
+
+impl GroupOptions {
+    /// Whether both describe one group in the same way, so that they may share data and votes.
+    pub(crate) fn is_same_group(&self, other: &Self) -> bool {
+        (self.id, &self.name, &self.kind, self.order, &self.quorums) == (other.id, &other.name, &other.kind, other.order, &other.quorums)
+            && self.strategy.traits.name == other.strategy.traits.name
+    }
+}
+
+/// The configuration of a node.
+#[derive(Debug, Clone)]
+pub struct NodeConfig {
+    /// Distinguishes clusters that have the same members.
+    pub cluster_token: String,
+    /// The founding members, or the members that a joining node may query. A founder's index is its replica id.
+    pub members: Vec<NodeMember>,
+    /// This node's index in `members`.
+    pub me: ReplicaId,
+    /// Whether this node joins an existing cluster. A node that has data continues with it either way.
+    pub joins: bool,
+    /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
+    pub described_once: bool,
+    /// Whether members and strategy may change while the system runs.
+    pub dynamic: bool,
+    /// Looks up a strategy by the name that a configuration uses.
+    pub strategies: fn(&str) -> Option<Strategy>,
+    /// The preferred leaders, as regions or members, most preferred first.
+    pub lead: Vec<String>,
+    /// In a leaderless group, a voter that is absent for longer than this becomes an observer until it returns.
+    pub absence_max: Option<Duration>,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// The groups. The node skips those in which it does not vote.
+    pub groups: Vec<GroupOptions>,
+    /// The group whose ids identify the node to clients, and whose peer addresses take precedence. It cannot be stopped by itself.
+    pub primary_group: GroupId,
+    /// The heartbeat interval of an idle leader.
+    pub heartbeat: Duration,
+    /// The election timeout.
+    pub election: Duration,
+    /// The timeout of a request without a deadline.
+    pub request_time_max: Duration,
+    /// The time limit for a graceful shutdown.
+    pub stop_time_max: Duration,
+    /// The maximum size of a request.
+    pub request_bytes_max: usize,
+    /// The maximum size of a batch.
+    pub batch_bytes_max: usize,
+    /// The maximum number of uncommitted batches from this node.
+    pub batches_in_flight_max: usize,
+    /// The maximum number of queued commands.
+    pub pending_commands_max: usize,
+    /// The maximum size of the committed commands retained for lagging members.
+    pub retained_bytes_max: usize,
+    /// The size of each state machine's cache of recent values. Other values are read from disk.
+    pub value_cache_bytes: usize,
+    /// How much the log grows before it is truncated.
+    pub checkpoint_bytes: u64,
+    /// The size of a segment in a newly created log.
+    pub segment_bytes: u64,
+    /// Whether the log writes with `O_DSYNC` instead of calling `fdatasync`.
+    pub log_dsync: bool,
+    /// The disk space reserved for use when the disk is full.
+    pub reserve_bytes: u64,
+    /// Connects to peers.
+    #[cfg(feature = "serve")]
+    pub dialer: Dialer,
+    /// Emulated round-trip times to members, by name, for testing multi-region setups on one machine.
+    #[cfg(feature = "serve")]
+    pub distances: BTreeMap<String, Duration>,
+    /// The maximum total size of the commands that await a response, over all groups.
+    pub in_flight_bytes_max: usize,
+    /// The maximum number of threads that run groups, including the node's own. A thread has at least one group.
+    pub threads_max: usize,
+}
+
+impl NodeConfig {
+    /// The names of each configured group's voters, by namespace.
+    pub fn voter_names(&self) -> BTreeMap<String, String> {
+        let voters = |group: &GroupOptions| {
+            let names = group.quorums.voters.iter().filter_map(|id| self.members.get(usize::from(id.0)));
+            names.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+        };
+        self.groups.iter().map(|group| (group.name.clone(), voters(group))).collect()
+    }
+
+    /// The id of the cluster that these members found, derived from the token, the member names and the peer addresses.
+    pub fn cluster_id(&self) -> u64 {
+        self.mix_in_addresses(self.link_cluster_id())
+    }
+
+    /// The cluster id used on peer links, derived from the token and the member names.
+    pub fn link_cluster_id(&self) -> u64 {
+        let mut names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
+        names.sort_unstable();
+        hash(std::iter::once(self.cluster_token.as_str()).chain(names))
+    }
+
+    /// Mixes the members' peer addresses into an id.
+    pub fn mix_in_addresses(&self, id: u64) -> u64 {
+        let mut peers: Vec<&str> = self.members.iter().map(|member| member.peer.as_str()).filter(|peer| !peer.is_empty()).collect();
+        peers.sort_unstable();
+        if peers.is_empty() { id } else { hash(std::iter::once(format!("{id:016x}").as_str()).chain(peers)) }
+    }
+
+    /// A founding member's id.
+    pub fn member_id(&self, replica: ReplicaId) -> u64 {
+        member_id(self.cluster_id(), &self.members[usize::from(replica.0)].name)
+    }
+
+    /// The region of this node, or empty.
+    pub fn region(&self) -> &str {
+        &self.members[usize::from(self.me.0)].region
+    }
+
+    /// Determines this node's cluster and name: from its data, by querying a member, or from the founding description.
+    pub(crate) fn resolve_identity(&self) -> Result<ClusterIdentity, NodeError> {
+        let own = &self.members[usize::from(self.me.0)];
+        if let Some(joined) = JoinRecord::read(&self.data_dir)? {
+            if joined.requested_name != own.name && joined.name != own.name {
+                let JoinRecord { requested_name, .. } = &joined;
+                let path = self.data_dir.display();
+                let reason = format!(
+                    "the data in {path} belongs to {requested_name}, but this node was started as {}. Use the original name, or another directory",
+                    own.name
+                );
+                return Err(NodeError::Join { why: reason });
+            }
+            return Ok(ClusterIdentity { cluster: joined.cluster, name: joined.name.clone(), join_record: Some(joined) });
+        }
+        if let Some(identity) = DataDir::peek_identity(&self.data_dir)? {
+            return Ok(ClusterIdentity { cluster: identity.cluster, name: own.name.clone(), join_record: None });
+        }
+        if !self.joins {
+            return Ok(ClusterIdentity { cluster: self.link_cluster_id(), name: own.name.clone(), join_record: None });
+        }
+        let joined = self.ask_to_join()?;
+        Ok(ClusterIdentity { cluster: joined.cluster, name: joined.name.clone(), join_record: Some(joined) })
+    }
+
+    #[cfg(feature = "serve")]
+    fn ask_to_join(&self) -> Result<JoinRecord, NodeError> {
+        let own = &self.members[usize::from(self.me.0)];
+        let members = self.members.iter().map(|member| member.peer.as_str()).collect();
+        JoinRecord::request(&MembershipQuery {
+            name: &own.name,
+            token: &self.cluster_token,
+            own_address: &own.peer,
+            members,
+            dialer: &self.dialer,
+        })
+    }
+
+    #[cfg(not(feature = "serve"))]
+    fn ask_to_join(&self) -> Result<JoinRecord, NodeError> {
+        Err(NodeError::Join { why: "this binary was built without the `serve` feature, so it cannot connect to other members".into() })
+    }
+
+    /// The groups that this node has joined, and those of `groups` that it is a founder of, with its replica id in each.
+    pub(crate) fn memberships(&self, groups: &[GroupOptions], cluster_identity: &ClusterIdentity) -> Result<Vec<Membership>, NodeError> {
+        let added_groups = added_namespaces::read(&self.data_dir)?;
+        let mut memberships = match &cluster_identity.join_record {
+            Some(joined) => self.memberships_in(&joined.groups, groups, cluster_identity, true)?,
+            None => {
+                let is_listed = |id: ReplicaId| usize::from(id.0) < self.members.len();
+                let is_founded = |group: &&GroupOptions| {
+                    group.quorums.voters.contains(self.me)
+                        && group.quorums.voters.iter().all(is_listed)
+                        && added_groups.iter().all(|later| later.id != group.id)
+                };
+                let membership = |group: &GroupOptions| Membership {
+                    me: self.me,
+                    configuration: self.founding_configuration(group),
+                    group: group.clone(),
+                    joins: false,
+                    is_derived: false,
+                };
+                groups.iter().filter(is_founded).map(membership).collect()
+            }
+        };
+        memberships.extend(self.memberships_in(&added_groups, groups, cluster_identity, true)?);
+        Ok(memberships)
+    }
+
+    /// This node's memberships in groups that are known from their configurations instead of the description. `groups` supplies
+    /// their kinds.
+    pub(crate) fn memberships_in(
+        &self,
+        joined_groups: &[JoinedGroup],
+        groups: &[GroupOptions],
+        cluster_identity: &ClusterIdentity,
+        joins: bool,
+    ) -> Result<Vec<Membership>, NodeError> {
+        let mut memberships = Vec::new();
+        for joined_group in joined_groups {
+            let configuration = joined_group.configuration.clone();
+            let unknown = || NodeError::Join {
+                why: format!("the cluster uses the strategy `{}`, which this binary does not support", configuration.strategy),
+            };
+            let strategy = (self.strategies)(&configuration.strategy).ok_or_else(unknown)?;
+            let Some(me) = configuration.member_by_name(&cluster_identity.name).map(|member| member.id) else { continue };
+            let described = groups.iter().find(|group| group.id == joined_group.id);
+            let group = GroupOptions {
+                id: joined_group.id,
+                name: joined_group.namespace.clone(),
+                kind: described.map(|group| group.kind.clone()).unwrap_or_default(),
+                strategy,
+                order: if joined_group.per_key { Ordering::Partial } else { Ordering::Total },
+                quorums: configuration.quorums(&strategy),
+                volume: self.groups.first().map_or(Volume::Broadcast, |group| group.volume),
+                checkpoint_bytes: self.checkpoint_bytes,
+            };
+            memberships.push(Membership { me, configuration, group, joins, is_derived: true });
+        }
+        Ok(memberships)
+    }
+
+    /// The initial configuration of a group.
+    pub fn founding_configuration(&self, group: &GroupOptions) -> Configuration {
+        let voters = group.quorums.voters;
+        let weight = |id: ReplicaId| match &group.quorums.rule {
+            QuorumRule::Weighted { weights } => weights.get(usize::from(id.0)).copied().unwrap_or(1),
+            QuorumRule::Majority | QuorumRule::Counts { .. } => 1,
+        };
+        let member = |id: ReplicaId| {
+            let NodeMember { name, region, peer, client } = self.members[usize::from(id.0)].clone();
+
+            concur_peers::Member { id, name, role: Role::Voter, weight: weight(id), incarnation: 0, peer, client, region, uid: 0 }
+        };
+        let mut founding = Configuration::genesis(group.strategy.traits.name, voters.iter().map(member).collect());
+        // Reserve the replica ids of members that vote only in other groups.
+        founding.last_id = self.members.len().saturating_sub(1) as u64;
+        if let QuorumRule::Counts { prepare, accept, fast } = group.quorums.rule
+            && group.quorums != (group.strategy.quorums)(voters)
+        {
+            founding.counts = Some((prepare as u64, accept as u64, fast as u64));
+        }
+        founding
+    }
+
+    pub(crate) fn settings(&self, membership: &Membership, me: &LocalIdentity, boot: BootCount) -> Settings {
+        let Membership { me: id, configuration, group, joins, .. } = membership;
+        let config = Config {
+            group: group.id,
+            epoch: configuration.epoch,
+            me: *id,
+            quorums: group.quorums.clone(),
+            heartbeat: self.heartbeat,
+            election: self.election,
+            window_max: WINDOW_MAX,
+            message_bytes_max: (2 * self.request_bytes_max).clamp(4 << 20, MESSAGE_BYTES_MAX),
+            retained_bytes_max: self.retained_bytes_max,
+        };
+        Settings {
+            configuration: Arc::new(configuration.clone()),
+            incarnation: me.start.incarnation,
+            joined_existing: *joins,
+            strategies: self.strategies,
+            preferred_leaders: self.lead.clone(),
+            absence_max: self.absence_max,
+            order: group.order,
+            volume: group.volume,
+            batch_bytes_max: self.batch_bytes_max,
+            batches_in_flight_max: self.batches_in_flight_max,
+            pending_commands_max: self.pending_commands_max,
+            transfer_bytes_max: SNAPSHOT_CHUNK_BYTES,
+            flush_bytes_min: WRITE_BATCH_BYTES_MIN,
+            ack_before_apply: true,
+            bundle_commands_min: Some(BUNDLE_COMMANDS_MIN),
+
+            ..Settings::new(Arc::new(config), group.strategy, boot)
+        }
+    }
+}
+
+/// The cluster that a node belongs to, and its name there.
+pub(crate) struct ClusterIdentity {
+    pub(crate) cluster: u64,
+    pub(crate) name: String,
+    /// Present if the node joined the cluster instead of founding it.
+    pub(crate) join_record: Option<JoinRecord>,
+}
+
+/// A group that this node is a member of.
+pub(crate) struct Membership {
+    pub(crate) me: ReplicaId,
+    pub(crate) configuration: Configuration,
+    pub(crate) group: GroupOptions,
+    /// Whether this disk joined the group instead of founding it.
+    pub(crate) joins: bool,
+    /// Whether `group` was derived from `configuration`, instead of the other way round.
+    pub(crate) is_derived: bool,
+}
+
+/// The maximum number of undecided proposals per proposer, including those forwarded by peers.
+const WINDOW_MAX: usize = 1024;
+/// Fits a request of 32 MiB, and keeps two batches within the largest frame.
+const MESSAGE_BYTES_MAX: usize = 48 << 20;
+/// The size of a snapshot chunk. A busy member sends about one per log sync.
+const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
+/// Smaller batches of changes wait for the next tick, so that collecting them does not delay acknowledgements or replies.
+const WRITE_BATCH_BYTES_MIN: u64 = 48 << 10;
+/// A member with fewer commands than this in two batches is unlikely to have another batch soon.
+const BUNDLE_COMMANDS_MIN: usize = 16;

@@ -1,0 +1,209 @@
+//! The driver's event loop.
+
+use super::clock::{Clock, ConnectedNodes};
+use super::group::{Group, GroupIo, GroupLaunch, GroupNotice, TICK_INTERVAL, next_tick};
+use super::host_link::HostLink;
+use super::notices::Notice;
+use super::reports::{Report, ReportSink};
+use super::scheduler::Scheduler;
+use super::views::{ViewEvent, Views};
+use super::write_behind::SharedWriteBehind;
+use crate::engine::catch_state_lost;
+use crate::error::NodeError;
+use concur_core::{GroupId, Time};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::time::Sleep;
+
+/// The maximum number of step rounds in one iteration, after which the driver polls clients and peers again.
+const STEPS_MAX: usize = 64;
+
+/// The driver of the groups of one thread.
+pub(crate) struct Driver {
+    groups: Scheduler,
+    resources: Resources,
+    clock: Clock,
+    timer: Pin<Box<Sleep>>,
+    tick_at: Time,
+    /// The current iteration is the last.
+    is_stopped: bool,
+}
+
+struct Resources {
+    views: Views,
+    write_behind: SharedWriteBehind,
+    /// Declared after all users of the engine's file, because dropping the host releases the directory lock.
+    host: HostLink,
+    nodes: ConnectedNodes,
+}
+
+impl Resources {
+    fn io(&mut self) -> GroupIo<'_> {
+        GroupIo { host: &mut self.host, write_behind: &self.write_behind, views: &mut self.views, nodes: &self.nodes }
+    }
+}
+
+impl Driver {
+    /// Must be called on the runtime.
+    pub(crate) fn new(started: Vec<(GroupId, Box<dyn Group>)>, write_behind: SharedWriteBehind, host: HostLink, clock: Clock) -> Self {
+        let mut groups = Scheduler::default();
+        started.into_iter().for_each(|(id, group)| groups.insert(id, group));
+        let resources = Resources { views: Views::default(), write_behind, host, nodes: ConnectedNodes::default() };
+        Self { groups, resources, clock, timer: Box::pin(tokio::time::sleep(Duration::ZERO)), tick_at: Time(0), is_stopped: false }
+    }
+
+    /// Runs until the host stops the driver or a fatal error occurs.
+    pub(crate) async fn run(mut self) -> Result<(), NodeError> {
+        let mut event_loop = pin!(self.run_loop());
+        poll_fn(|cx| catch_state_lost(|| event_loop.as_mut().poll(cx))?).await
+    }
+
+    async fn run_loop(&mut self) -> Result<(), NodeError> {
+        self.perform_effects().await?;
+        while !self.is_stopped {
+            self.wait_for_events().await?;
+            self.run_iteration().await?;
+        }
+        self.groups.activate_all();
+        self.groups.for_each_active(|group| group.close(&mut self.resources.io()));
+        self.resources.host.close()
+    }
+
+    /// Waits for an event, then collects all others that are ready.
+    async fn wait_for_events(&mut self) -> Result<(), NodeError> {
+        let wake_at = self.clock.instant_of(self.groups.next_timer().map_or(self.tick_at, |timer| timer.min(self.tick_at)));
+        let deadline = self.timer.deadline().into_std();
+        if wake_at < deadline || self.timer.is_elapsed() || wake_at > deadline + TICK_INTERVAL {
+            self.timer.as_mut().reset(wake_at.into());
+        }
+        let mut has_yielded = false;
+        poll_fn(|cx| {
+            if self.poll_events(cx)? || self.timer.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Ok::<_, NodeError>(()));
+            }
+            has_yielded = true;
+            Poll::Pending
+        })
+        .await?;
+        // The other tasks have already run, and polling the sockets again would only delay a single pending request.
+        self.deliver_notices();
+        if has_yielded && self.groups.active().map(Group::waiter_count).sum::<usize>() <= 1 {
+            return Ok(());
+        }
+        tokio::task::yield_now().await;
+        poll_fn(|cx| Poll::Ready(self.poll_events(cx).map(drop))).await
+    }
+
+    /// Polls the host, the groups that were woken, and views. Returns whether there is work.
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
+        let (now, has_host_events) = (Instant::now(), self.resources.host.poll(cx)?);
+        self.groups.poll_woken(cx, |group, cx| group.poll(cx, now, &self.resources.nodes));
+        while let Poll::Ready(ViewEvent { group, view, part }) = self.resources.views.poll(cx)? {
+            if let Some(group) = self.groups.activate(group) {
+                group.handle_view_part(view, part);
+            }
+        }
+        self.groups.activate_due(self.clock.time_of(now));
+        Ok(has_host_events || self.groups.has_active())
+    }
+
+    /// Steps the active replicas with all received events until no work is left.
+    async fn run_iteration(&mut self) -> Result<(), NodeError> {
+        for _ in 0..STEPS_MAX {
+            self.deliver_notices();
+            if !self.step_replicas() && !self.resources.host.needs_flush() {
+                break;
+            }
+            self.perform_effects().await?;
+            // Peers and clients are polled between the steps of a long command.
+            if self.groups.active().any(Group::is_applying) {
+                break;
+            }
+        }
+        let now = Instant::now();
+        let time = self.clock.time_of(now);
+        self.groups.activate_due(time);
+        self.groups.finish_iteration(|group| {
+            group.end_iteration(now, &self.clock, &mut self.resources.io());
+            group.wake_at()
+        });
+        let is_tick_due = time >= self.tick_at;
+        if is_tick_due {
+            self.tick(time);
+        }
+        self.resources.host.end_iteration(now, is_tick_due).await?;
+        self.deliver_notices();
+        Ok(())
+    }
+
+    /// Steps the replicas that are due. Returns whether any has effects.
+    fn step_replicas(&mut self) -> bool {
+        let (now, mut has_effects) = (self.clock.now(), false);
+        self.groups.activate_due(now);
+        self.groups.for_each_active(|group| has_effects |= group.step_if_due(now, &self.clock));
+        has_effects
+    }
+
+    async fn perform_effects(&mut self) -> Result<(), NodeError> {
+        let Self { groups, resources, .. } = self;
+        groups.for_each_active(|group| group.send_messages(&mut resources.io()));
+        let mut has_outgoing = resources.host.flush_links();
+        groups.for_each_active(|group| has_outgoing |= group.reply_and_append(&mut resources.io()));
+        resources.host.flush_log(has_outgoing).await?;
+        groups.for_each_active(|group| group.finish_step(&mut resources.io()));
+        Ok(())
+    }
+
+    fn tick(&mut self, now: Time) {
+        self.tick_at = next_tick(now);
+        let flushed = self.resources.write_behind.lock().flush();
+        if let Err(error) = flushed {
+            self.resources.host.report(Report::EngineFailed(error));
+        }
+        self.resources.views.retain(|id, view| self.groups.get(id).is_some_and(|group| group.needs_view(view)));
+    }
+
+    fn deliver_notices(&mut self) {
+        while let Some(notice) = self.resources.host.next_notice() {
+            match notice {
+                Notice::Group(id, notice) => {
+                    if let Some(group) = self.groups.activate(id) {
+                        group.handle_notice(notice, &mut self.resources.io());
+                    }
+                }
+                Notice::AllGroups(notice) => {
+                    self.groups.activate_all();
+                    self.groups.for_each_active(|group| group.handle_notice(notice.clone(), &mut self.resources.io()));
+                }
+                Notice::Connected(connected) => {
+                    // The acting leader of a leaderless group depends on this set.
+                    self.resources.nodes.connected = connected;
+                    self.groups.activate_all();
+                }
+                Notice::Start(launch, missed) => self.start_group(*launch, missed),
+                Notice::Remove(id) => self.remove_group(id),
+                Notice::Stop => self.is_stopped = true,
+            }
+        }
+    }
+
+    fn start_group(&mut self, launch: GroupLaunch, missed: Vec<GroupNotice>) {
+        let result = (launch.start)().map(|mut started| {
+            missed.into_iter().for_each(|notice| started.group.handle_notice(notice, &mut self.resources.io()));
+            self.groups.insert(launch.id, started.group);
+            started.registration
+        });
+        self.resources.host.report(Report::Started(launch.id, Box::new(result)));
+    }
+
+    fn remove_group(&mut self, id: GroupId) {
+        let Some(mut group) = self.groups.remove(id) else { return };
+        group.close(&mut self.resources.io());
+        let records = group.checkpoint().collect();
+        drop(group);
+        self.resources.views.close_group(id);
+        self.resources.host.report(Report::Stopped(id, records));
+    }
+}

@@ -1,0 +1,122 @@
+//! `Group` is the driver's interface to a group of any kind. Dispatch is dynamic, once per group and phase of an iteration.
+
+use super::clock::{Clock, ConnectedNodes};
+use super::reports::{GroupRegistration, ReportSink};
+use super::views::Views;
+use super::write_behind::SharedWriteBehind;
+use crate::error::NodeError;
+use crate::peers::{Attributes, PeerInfo};
+use bytes::Bytes;
+use concur_core::{Frontier, GroupId, Health, Records, Ticket, Time};
+use concur_peers::Configuration;
+use concur_replica::ViewPart;
+use concur_store::engine::RedbStoredState;
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+/// The interval at which background tasks tick and buffered changes are flushed to the engine.
+pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The first tick after `now`. All groups tick at the same times, so that they share the driver's wakeups.
+pub(super) fn next_tick(now: Time) -> Time {
+    let interval = TICK_INTERVAL.as_nanos() as u64;
+    Time((now.0 / interval + 1) * interval)
+}
+
+/// A group on a driver's thread. The methods from `step_if_due` to `end_iteration` are the phases of an iteration, in order.
+pub(crate) trait Group {
+    /// Handles queued requests. Returns whether there were any; if not, `cx` is woken when there are.
+    fn poll(&mut self, cx: &mut Context<'_>, now: Instant, nodes: &ConnectedNodes) -> bool;
+    /// Handles a notice. The effects of the last step must already be performed, because a checkpoint must follow the records that it
+    /// replaces.
+    fn handle_notice(&mut self, notice: GroupNotice, io: &mut GroupIo<'_>);
+    /// Offers the next part of a view, or `None` if the view is unavailable.
+    fn handle_view_part(&mut self, view: u64, part: Option<ViewPart>);
+
+    /// Steps the replica if it has new events or a due timer. Returns whether there are effects to perform.
+    fn step_if_due(&mut self, now: Time, clock: &Clock) -> bool;
+    /// Reports the step's messages.
+    fn send_messages(&mut self, io: &mut GroupIo<'_>);
+    /// Sends the step's replies, and reports its log records. Returns whether there were replies.
+    fn reply_and_append(&mut self, io: &mut GroupIo<'_>) -> bool;
+    /// Performs the effects that follow the log write: applied changes, view reads and the next configuration.
+    fn finish_step(&mut self, io: &mut GroupIo<'_>);
+    /// Runs the background tasks, and reports engine requests and changes of condition.
+    fn end_iteration(&mut self, now: Instant, clock: &Clock, io: &mut GroupIo<'_>);
+
+    /// When the driver must next visit the group, unless a request or a notice comes first.
+    fn wake_at(&self) -> Time;
+    /// The number of requests that await a response.
+    fn waiter_count(&self) -> usize;
+    /// Whether a long command is partly applied.
+    fn is_applying(&self) -> bool;
+    fn needs_view(&self, view: u64) -> bool;
+    /// Passes all applied changes to the engine, and abandons an incoming snapshot. No step may follow.
+    fn close(&mut self, io: &mut GroupIo<'_>);
+    /// The records from which, together with the stored state, the replica can be started again.
+    fn checkpoint(&mut self) -> Records;
+}
+
+/// The resources through which a group performs its effects.
+pub(crate) struct GroupIo<'d> {
+    pub(super) host: &'d mut dyn ReportSink,
+    pub(super) write_behind: &'d SharedWriteBehind,
+    pub(super) views: &'d mut Views,
+    pub(super) nodes: &'d ConnectedNodes,
+}
+
+/// A group that is prepared to start. A replica is not `Send`, so `start` is called on the thread that runs it.
+pub(crate) struct GroupLaunch {
+    pub(crate) id: GroupId,
+    pub(crate) stored: RedbStoredState,
+    pub(crate) start: Box<dyn FnOnce() -> Result<StartedGroup, NodeError> + Send>,
+}
+
+pub(crate) struct StartedGroup {
+    pub(crate) group: Box<dyn Group>,
+    pub(crate) registration: GroupRegistration,
+}
+
+/// A message from the host to a group.
+#[derive(Clone)]
+pub(crate) enum GroupNotice {
+    /// An envelope from a node.
+    Envelope { from: u64, bytes: Bytes },
+    /// The group's records are durable through this ticket.
+    Durable(Ticket),
+    /// The engine has durably stored the group's state up to this frontier.
+    Stored(Box<Frontier>),
+    /// The log needs a checkpoint of the group.
+    Checkpoint,
+    /// The engine has all changes that this view must include.
+    OpenView(u64),
+    /// This view cannot be read.
+    ViewUnavailable(u64),
+    /// A peer reported this configuration, which the replica may not have applied yet.
+    NewerConfiguration(Box<Configuration>),
+    /// A hint about the connection to a node.
+    Health(u64, Health),
+    /// A node identified itself in a handshake.
+    PeerInfo(u64, Box<PeerInfo>),
+    /// A node's name and client URLs.
+    Attributes(u64, Box<Attributes>),
+    /// The node's storage status changed.
+    StorageStatus(Box<StorageStatus>),
+    /// A peer detected that this node's disk is a stale copy.
+    StaleDisk,
+    /// The group is stopping: transfer leadership and any other exclusive duties.
+    Leave,
+    /// Close the client streams.
+    CloseStreams,
+}
+
+/// Whether the node rejects writes, and why.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct StorageStatus {
+    /// Commands that need disk space are rejected.
+    pub(super) rejects_growth: bool,
+    /// The engine cannot make changes durable.
+    pub(super) is_engine_stalled: bool,
+    /// The errors to show in each group's status.
+    pub(super) errors: Vec<String>,
+}

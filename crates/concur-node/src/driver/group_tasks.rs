@@ -1,0 +1,28 @@
+//! `GroupTasks` is the interface of the background work that a kind runs beside a replica.
+
+use super::local_replica::LocalReplica;
+use crate::handle::GroupStatus;
+use bytes::Bytes;
+use std::task::Context;
+
+/// The background tasks that a group's state machine needs in addition to the replica.
+pub trait GroupTasks<M> {
+    /// Handles pending requests. Returns whether there were any. The driver calls this again when `cx` is woken, or if it returned true.
+    fn poll(&mut self, cx: &mut Context<'_>, local: &mut LocalReplica<M>) -> bool;
+    /// Called after the state or the known leader has changed.
+    fn after_step(&mut self, local: &mut LocalReplica<M>);
+    /// Called every 100 ms while the group is busy or [`needs_ticks`](Self::needs_ticks) holds, and otherwise at least once per second.
+    fn tick(&mut self, local: &mut LocalReplica<M>, wall_ms: u64);
+    /// Whether the tasks have timers that need a tick every 100 ms.
+    fn needs_ticks(&self, local: &LocalReplica<M>) -> bool;
+    /// Whether [`GroupTasks::after_step`] should be called again immediately.
+    fn has_pending_work(&self) -> bool;
+    /// Adds the tasks' fields to the group's status.
+    fn fill_status(&self, machine: &M, status: &mut GroupStatus);
+    /// Whether a command may grow the state. Only such commands are rejected when the disk is full.
+    fn needs_space(&self, command: &Bytes) -> bool;
+    /// Starts or stops rejecting commands that grow the state.
+    fn set_rejects_growth(&self, rejects: bool);
+    /// Ends the client streams. Called repeatedly while the group stops.
+    fn close(&mut self);
+}

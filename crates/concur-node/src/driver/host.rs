@@ -1,0 +1,259 @@
+//! The host owns the node-wide resources, regardless of how many threads run the groups.
+//!
+//! It writes the `log`, routes envelopes between the links and the drivers, and handles the engine's events (`engine_requests`). It also
+//! makes the node-wide decisions: which groups run (`lifecycle`), which peers to connect to (`membership`), whether to reject writes
+//! (`disk_space`), whether the node is ready, and how it stops (`shutdown`).
+//!
+//! A log failure stops the node immediately, because the disk's contents are unknown after a failed sync. So do an error on any thread and
+//! a corrupt engine file. When the disk is full, the node rejects commands that need space, releases its reserve, and still serves reads
+//! and deletions. An engine that ran out of space writes a new file once space is available; until then the log retains the unstored
+//! changes. Any other engine failure lasts until a restart.
+//!
+//! The host has no access to replicas, and no thread or task of its own: it runs within the first driver's event loop.
+
+mod disk_space;
+mod engine_requests;
+mod lifecycle;
+mod log;
+mod membership;
+mod shutdown;
+mod state;
+
+pub(crate) use state::{Host, HostResources, LaunchGroup};
+
+use super::group::{GroupNotice, StorageStatus};
+use super::notices::Notice;
+use super::proxy::GroupThread;
+use super::reports::{GroupRegistration, Report};
+use super::write_behind::WriteBehindQueue;
+use crate::error::NodeError;
+use crate::files::clear_last_alive;
+use crate::peers::{Attributes, PeerEvent, PeerInfo};
+use crate::random::random;
+use bytes::Bytes;
+use concur_core::GroupId;
+use concur_network::Envelope;
+use concur_store::log::LogError;
+use state::{DiskSpace, HostedGroup, Membership, PendingEngineRequests, ShutdownPhase};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+/// How often, on average, the host syncs the engine and attests the log.
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Host {
+    /// Dials the members of all groups and starts the additional threads. Must be called on the runtime.
+    pub(crate) fn start(
+        resources: HostResources,
+        registrations: Vec<(usize, GroupRegistration)>,
+        stopped: BTreeMap<GroupId, Vec<Bytes>>,
+    ) -> Self {
+        let now = Instant::now();
+        let membership =
+            Membership::new(registrations.iter().map(|(_, registration)| registration.listing.clone()).collect(), resources.primary_group);
+        let mut host = Self {
+            resources,
+            groups: registrations.iter().map(|(thread, group)| (group.listing.id, HostedGroup::new(*thread, group))).collect(),
+            starting: BTreeMap::new(),
+            stopping: BTreeMap::new(),
+            stopped,
+            notices: VecDeque::new(),
+            peer_events: Vec::new(),
+            connected: BTreeSet::new(),
+            peer_info: BTreeMap::new(),
+            attributes: BTreeMap::new(),
+            has_stale_disk: false,
+            needs_flush: false,
+            flush_waiters: Vec::new(),
+            unsynced: Vec::new(),
+            awaited_checkpoint: None,
+            membership,
+            engine_requests: PendingEngineRequests::default(),
+            sync_at: next_sync(now),
+            disk_space: DiskSpace::new(now),
+            published_status: StorageStatus::default(),
+
+            engine_error: None,
+            disk_rejection: None,
+            phase: ShutdownPhase::Running,
+        };
+        host.update_peers();
+        let me = host.resources.peers.me();
+        host.handle_attributes(me.node, me.attributes());
+        host.resources.threads.iter().for_each(GroupThread::begin);
+        host
+    }
+
+    /// Polls peers, additional threads and the engine. Returns whether there were any events.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
+        let mut has_events = self.poll_peers(cx) | self.poll_threads(cx)? | self.poll_shutdown(cx) | self.poll_control(cx);
+        while let Poll::Ready(Some(event)) = self.resources.engine_events.poll_recv(cx) {
+            has_events = true;
+            self.handle_engine_event(event);
+        }
+        Ok(has_events || !self.notices.is_empty())
+    }
+
+    /// The next notice for the driver of this thread.
+    pub(super) fn next_notice(&mut self) -> Option<Notice> {
+        self.notices.pop_front()
+    }
+
+    pub(super) fn handle_report(&mut self, report: Report) {
+        match report {
+            Report::Send { to, urgent, bytes } => self.resources.peers.send(to, urgent, bytes),
+            Report::SendDeferred { to, bytes } => self.resources.peers.send_deferred(to, bytes),
+            Report::Record(group, record) => self.append(group, &record),
+            Report::LastTicket(group, ticket) => self.unsynced.push((group, ticket)),
+            Report::Checkpoint(group, records) => self.checkpoint(group, records.into_iter()),
+            Report::Configuration(group, configuration) => self.reconfigure(group, configuration),
+            Report::Condition(group, condition) => self.handle_condition(group, condition),
+            Report::EngineRequest(group, request) => self.submit_engine_request(group, request),
+            Report::UnstoredBytes(bytes) => self.count_unstored_bytes(bytes),
+            Report::EngineFailed(error) => self.handle_engine_failure(&error),
+            Report::Started(group, result) => self.handle_started(group, *result),
+            Report::Stopped(group, records) => self.handle_stopped(group, records),
+        }
+    }
+
+    /// Whether additional threads have sent reports since the links and the log were last flushed.
+    pub(super) fn needs_flush(&self) -> bool {
+        self.needs_flush
+    }
+
+    /// Sends the queued envelopes. Returns whether any are left for a background task to send.
+    pub(super) fn flush_links(&mut self) -> bool {
+        self.resources.peers.flush()
+    }
+
+    /// Runs the periodic work that is due, and acts on the groups' conditions.
+    pub(super) fn end_iteration(&mut self, now: Instant, is_tick_due: bool) -> Result<(), NodeError> {
+        if is_tick_due {
+            if self.resources.log.is_checkpointing() {
+                self.persist()?;
+            }
+            self.check_peer_verdicts();
+            self.publish_storage_status();
+        }
+        if now >= self.sync_at {
+            self.sync_at = next_sync(now);
+            self.sync()?;
+        }
+        self.check_engine()?;
+        self.check_disk_space(now)?;
+        if !*self.resources.ready.borrow() && self.disk_rejection.is_none() && self.groups.values().all(|group| group.condition.has_leader)
+        {
+            self.resources.ready.send_replace(true);
+            clear_last_alive(&self.resources.dir);
+            self.record_participation();
+        }
+        self.remove_drained_groups(now);
+        self.check_membership(now);
+        self.advance_shutdown(now);
+        Ok(())
+    }
+
+    /// Requests an engine sync, and attests the log.
+    pub(super) fn sync(&mut self) -> Result<(), NodeError> {
+        self.with_engine(WriteBehindQueue::sync);
+        match self.resources.log.attest() {
+            Ok(true) => {
+                self.resources.log.sync()?;
+            }
+            Ok(false) => {}
+            Err(LogError::Full { .. }) => self.set_log_full(true),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn poll_peers(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut events = std::mem::take(&mut self.peer_events);
+        if self.resources.peers.isolate_if_stale() {
+            self.has_stale_disk = true;
+            self.notify_all(GroupNotice::StaleDisk);
+        }
+        let has_events = self.resources.threads.iter().all(|thread| thread.has_capacity(cx)) && self.resources.peers.poll(cx, &mut events);
+        if self.connected != *self.resources.peers.connected() {
+            self.connected.clone_from(self.resources.peers.connected());
+            (0..=self.resources.threads.len()).for_each(|thread| self.notify_thread(thread, Notice::Connected(self.connected.clone())));
+        }
+        for event in events.drain(..) {
+            match event {
+                PeerEvent::Frames(from, frames) => {
+                    for bytes in frames {
+                        let Some(group) = Envelope::group_of(&bytes) else { continue };
+                        self.notify(group, GroupNotice::Envelope { from, bytes });
+                    }
+                }
+                PeerEvent::Health(node, health) => self.notify_all(GroupNotice::Health(node, health)),
+                PeerEvent::Hello(node, peer_info) => self.handle_hello(node, peer_info),
+                PeerEvent::Attributes(node, attributes) => self.handle_attributes(node, attributes),
+                PeerEvent::UnknownPeer(address) => self.handle_unknown_peer(address),
+                PeerEvent::MembershipReport(report) => self.handle_membership_report(report),
+            }
+        }
+        self.peer_events = events;
+        has_events
+    }
+
+    fn handle_hello(&mut self, node: u64, peer_info: PeerInfo) {
+        self.peer_info.insert(node, peer_info.clone());
+        self.notify_all(GroupNotice::PeerInfo(node, Box::new(peer_info)));
+    }
+
+    fn handle_attributes(&mut self, node: u64, attributes: Attributes) {
+        self.attributes.insert(node, attributes.clone());
+        self.notify_all(GroupNotice::Attributes(node, Box::new(attributes)));
+    }
+
+    fn poll_threads(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
+        let (mut has_events, mut batches) = (false, Vec::new());
+        for thread in &mut self.resources.threads {
+            has_events |= thread.poll(cx, &mut batches)?;
+        }
+        for batch in batches {
+            self.needs_flush = true;
+            batch.reports.into_iter().for_each(|report| self.handle_report(report));
+            self.flush_waiters.extend(batch.flushed);
+        }
+        Ok(has_events)
+    }
+
+    /// Reports the durable log position to peers, and checks whether they reject this disk. A rejected node is not ready.
+    fn check_peer_verdicts(&mut self) {
+        self.resources.peers.report_durable(self.resources.log.synced().0);
+        self.disk_rejection = self.resources.peers.disk_rejection();
+        if self.disk_rejection.is_some() {
+            self.resources.ready.send_if_modified(std::mem::take);
+        }
+    }
+
+    /// Sends a notice to a group's driver. The notice is dropped if the group is not on this node, which peers can cause.
+    fn notify(&mut self, id: GroupId, notice: GroupNotice) {
+        if let Some(group) = self.groups.get(&id) {
+            self.notify_thread(group.thread, Notice::Group(id, notice));
+        }
+    }
+
+    fn notify_all(&mut self, notice: GroupNotice) {
+        (0..=self.resources.threads.len()).for_each(|thread| self.notify_thread(thread, Notice::AllGroups(notice.clone())));
+    }
+
+    fn notify_thread(&mut self, thread: usize, notice: Notice) {
+        match thread {
+            0 => self.notices.push_back(notice),
+            _ => self.resources.threads[thread - 1].notify(notice),
+        }
+    }
+
+    fn group(&mut self, id: GroupId) -> &mut HostedGroup {
+        self.groups.get_mut(&id).expect("drivers report only on started groups")
+    }
+}
+
+/// The time of the next engine sync. It has jitter so that nodes that share a disk do not sync in lockstep.
+fn next_sync(now: Instant) -> Instant {
+    now + SYNC_INTERVAL / 2 + SYNC_INTERVAL.mul_f64((random() % 1000) as f64 / 1000.0)
+}

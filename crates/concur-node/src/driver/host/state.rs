@@ -1,0 +1,238 @@
+//! The host's state.
+
+use crate::config::GroupOptions;
+use crate::control::{ControlRequest, GroupError, StartReply, StopReply};
+use crate::driver::group::{GroupLaunch, StorageStatus};
+use crate::driver::notices::Notice;
+use crate::driver::proxy::GroupThread;
+use crate::driver::reports::GroupRegistration;
+use crate::driver::reports::{EngineRequest, GroupCondition};
+use crate::driver::write_behind::SharedWriteBehind;
+use crate::error::NodeError;
+use crate::group_table::Groups;
+use crate::handle::DefragmentError;
+use crate::peers::{Attributes, GroupListing, Peer, PeerEvent, PeerInfo, Peers};
+use crate::sync_observer::SyncObserver;
+use bytes::Bytes;
+use concur_core::{GroupId, Ticket};
+use concur_store::dir::DataDir;
+use concur_store::engine::EngineEvent;
+use concur_store::log::{FileDisk, Log};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::Pin;
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// Prepares the start of a group while the node runs.
+pub(crate) trait LaunchGroup {
+    /// `records` are the group's log records. They and the group's state in the engine must be durable.
+    fn launch(&self, group: &GroupOptions, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError>;
+}
+
+/// The resources that a host owns.
+pub(crate) struct HostResources {
+    /// The threads in addition to the host's own.
+    pub(crate) threads: Vec<GroupThread>,
+    /// The limit on threads, including the host's own, and the function that spawns the thread with a given number.
+    pub(crate) threads_max: usize,
+    pub(crate) spawn_thread: Box<dyn Fn(usize) -> Result<GroupThread, NodeError>>,
+    pub(crate) log: Log<FileDisk>,
+    pub(crate) write_behind: SharedWriteBehind,
+    /// Declared after its writers, because dropping it releases the directory lock.
+    pub(crate) dir: DataDir,
+    pub(crate) engine_events: mpsc::UnboundedReceiver<EngineEvent>,
+    pub(crate) peers: Peers,
+    pub(crate) launcher: Box<dyn LaunchGroup>,
+    pub(crate) table: Groups,
+    pub(crate) control: mpsc::Receiver<ControlRequest>,
+    pub(crate) sync_observer: SyncObserver,
+    /// The group whose addresses take precedence.
+    pub(crate) primary_group: GroupId,
+    pub(crate) checkpoint_bytes: u64,
+    pub(crate) reserve_bytes: u64,
+    pub(crate) stop_time_max: Duration,
+    /// Set to true once every group on this node knows its proposer.
+    pub(crate) ready: watch::Sender<bool>,
+    /// Completes when shutdown is requested.
+    pub(crate) stop: Pin<Box<dyn Future<Output = ()>>>,
+    /// Closes the listeners, and completes once their in-flight requests have finished.
+    pub(crate) drained: Pin<Box<dyn Future<Output = ()>>>,
+}
+
+/// The host of one node.
+pub(crate) struct Host {
+    pub(super) resources: HostResources,
+    pub(super) groups: BTreeMap<GroupId, HostedGroup>,
+    pub(super) starting: BTreeMap<GroupId, StartingGroup>,
+    /// The groups that are finishing their work. They remain in `groups` until their driver has removed them.
+    pub(super) stopping: BTreeMap<GroupId, StoppingGroup>,
+    /// The log records of the groups that have data here but do not run. The host rewrites them when they hold back log truncation.
+    pub(super) stopped: BTreeMap<GroupId, Vec<Bytes>>,
+    /// Notices for this thread's driver, which takes them in every iteration.
+    pub(super) notices: VecDeque<Notice>,
+    pub(super) peer_events: Vec<PeerEvent>,
+    /// The reachable nodes, as last published to the drivers.
+    pub(super) connected: BTreeSet<u64>,
+    /// The latest information about each node, for groups that start later.
+    pub(super) peer_info: BTreeMap<u64, PeerInfo>,
+    pub(super) attributes: BTreeMap<u64, Attributes>,
+    /// A peer detected that this node's disk is a stale copy.
+    pub(super) has_stale_disk: bool,
+    /// Whether additional threads have sent reports since the last flush, and the drivers that wait for the next.
+    pub(super) needs_flush: bool,
+    pub(super) flush_waiters: Vec<oneshot::Sender<()>>,
+    /// The tickets of records that are in the log's buffer and not yet durable.
+    pub(super) unsynced: Vec<(GroupId, Ticket)>,
+    /// The group whose checkpoint was requested and has not arrived yet.
+    pub(super) awaited_checkpoint: Option<GroupId>,
+    pub(super) membership: Membership,
+    pub(super) engine_requests: PendingEngineRequests,
+    pub(super) sync_at: Instant,
+
+    pub(super) disk_space: DiskSpace,
+    /// The storage status, as last published to the drivers.
+    pub(super) published_status: StorageStatus,
+    /// The reason why the engine cannot make changes durable.
+    pub(super) engine_error: Option<String>,
+    /// The reason why peers reject this node's disk.
+    pub(super) disk_rejection: Option<String>,
+    pub(super) phase: ShutdownPhase,
+}
+
+/// The host's state for one group.
+pub(super) struct HostedGroup {
+    pub(super) name: String,
+    /// The thread that runs the group; 0 is the host's thread.
+    pub(super) thread: usize,
+    pub(super) condition: GroupCondition,
+    /// The bytes logged since the last checkpoint, and the number that triggers the next.
+    pub(super) logged_bytes: u64,
+    pub(super) checkpoint_threshold_bytes: u64,
+    /// The engine's stored position at the last checkpoint.
+    pub(super) checkpoint_stored: (u64, u64),
+}
+
+impl HostedGroup {
+    pub(super) fn new(thread: usize, registration: &GroupRegistration) -> Self {
+        let GroupRegistration { logged_bytes, checkpoint_bytes: checkpoint_threshold_bytes, .. } = *registration;
+        let name = registration.listing.namespace.clone();
+        Self { name, thread, condition: GroupCondition::default(), logged_bytes, checkpoint_threshold_bytes, checkpoint_stored: (0, 0) }
+    }
+}
+
+/// A group whose start was requested.
+pub(super) struct StartingGroup {
+    pub(super) options: GroupOptions,
+    pub(super) reply: StartReply,
+    /// The thread that was told to start the group; `None` while the engine syncs.
+    pub(super) thread: Option<usize>,
+}
+
+/// A group whose stop was requested.
+pub(super) struct StoppingGroup {
+    pub(super) reply: StopReply,
+    /// When the group is removed even if it has work left; `None` once its driver was told to remove it.
+    pub(super) deadline: Option<Instant>,
+}
+
+/// The progress of a shutdown, with its start time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ShutdownPhase {
+    Running,
+    /// The groups are transferring leadership.
+    Leaving(Instant),
+    /// The listeners are finishing their in-flight requests.
+    Draining(Instant),
+    /// The groups are responding to requests that arrived during the drain.
+    Drained(Instant),
+    /// The additional threads are running their last iteration.
+    Stopping,
+}
+
+/// The initial backoff after a rewrite of the engine's file fails for lack of space.
+pub(crate) const REWRITE_BACKOFF_MIN: Duration = Duration::from_secs(1);
+
+/// The state of the disk's free space.
+pub(crate) struct DiskSpace {
+    /// Whether the log and the engine, respectively, are out of space.
+    pub(crate) log_full: bool,
+    pub(crate) engine_full: bool,
+    /// The engine is waiting for space to write a new file, and has no other failure.
+    pub(crate) is_stalled: bool,
+    /// The node released its reserve and has yet to restore it.
+    pub(crate) reserve_used: bool,
+    pub(crate) next_check_at: Instant,
+    /// When to rewrite the engine's file, if the engine ran out of space.
+    pub(crate) rewrite_at: Option<Instant>,
+    pub(crate) rewrite_backoff: Duration,
+    pub(crate) free_bytes_at_last_rewrite: u64,
+    /// The bytes applied since the engine stalled.
+    pub(crate) stalled_bytes: usize,
+    /// Set if the engine found its file corrupt.
+    pub(crate) corruption: Option<concur_store::engine::EngineError>,
+}
+
+impl DiskSpace {
+    pub(crate) fn new(now: Instant) -> Self {
+        let (log_full, engine_full, reserve_used) = (false, false, false);
+        Self {
+            log_full,
+            engine_full,
+            is_stalled: false,
+            reserve_used,
+            next_check_at: now,
+            rewrite_at: None,
+            rewrite_backoff: REWRITE_BACKOFF_MIN,
+            free_bytes_at_last_rewrite: 0,
+            stalled_bytes: 0,
+            corruption: None,
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.log_full || self.engine_full
+    }
+}
+
+/// The requests that wait for the engine, by the id that it reports on completion.
+#[derive(Default)]
+pub(crate) struct PendingEngineRequests {
+    pub(crate) next_id: u64,
+    pub(crate) pending: BTreeMap<u64, (GroupId, EngineRequest)>,
+    /// Callers that requested a defragmentation while one was running. They share its result.
+    pub(crate) defragment_waiters: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
+    /// Callers that requested a defragmentation while the engine was stalled.
+    pub(crate) rewrite_waiters: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
+}
+
+impl PendingEngineRequests {
+    pub(crate) fn is_defragmenting(&self) -> bool {
+        self.pending.values().any(|(_, request)| matches!(request, EngineRequest::Defragment(_)))
+    }
+}
+
+/// The node's current and recently removed peers, and the progress of its own removal.
+#[derive(Debug, Default)]
+pub(crate) struct Membership {
+    /// The groups, each with its last applied configuration. The primary group comes first.
+    pub(crate) listings: Vec<GroupListing>,
+    pub(crate) current_peers: BTreeMap<u64, Peer>,
+    pub(crate) removed_peers: BTreeMap<u64, (Peer, Instant)>,
+    pub(crate) removed_at: Option<Instant>,
+    /// When the other members stopped needing this removed node.
+    pub(crate) released_at: Option<Instant>,
+    /// The members' addresses when this node started, by name.
+    pub(crate) initial_addresses: BTreeMap<String, String>,
+    /// The members of peer-reported configurations that this node has not applied yet, and the time of the last query.
+    pub(crate) reported_peers: BTreeMap<u64, Peer>,
+    pub(crate) queried_at: Option<Instant>,
+}
+
+impl Membership {
+    pub(super) fn new(mut listings: Vec<GroupListing>, primary_group: GroupId) -> Self {
+        listings.sort_by_key(|listed| listed.id != primary_group);
+        let members = listings.iter().rev().flat_map(|listed| &listed.configuration.members);
+        let initial_addresses = members.map(|member| (member.name.clone(), member.peer.clone())).collect();
+        Self { listings, initial_addresses, ..Self::default() }
+    }
+}

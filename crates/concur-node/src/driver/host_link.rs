@@ -1,0 +1,89 @@
+//! `HostLink` connects a driver to the host. It is the only difference between a node's first thread and the others.
+
+use super::host::Host;
+use super::notices::Notice;
+use super::proxy::Proxy;
+use super::reports::{Report, ReportSink};
+use crate::error::NodeError;
+use concur_core::{GroupId, Records};
+use std::task::Context;
+use std::time::Instant;
+
+pub(crate) enum HostLink {
+    /// Direct calls. The host runs within this driver's event loop.
+    Direct(Box<Host>),
+    /// Queues to the host's thread.
+    Proxy(Proxy),
+}
+
+impl HostLink {
+    /// Returns whether there are events to process.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<bool, NodeError> {
+        match self {
+            Self::Direct(host) => host.poll(cx),
+            Self::Proxy(proxy) => Ok(proxy.poll(cx)),
+        }
+    }
+
+    pub(super) fn next_notice(&mut self) -> Option<Notice> {
+        match self {
+            Self::Direct(host) => host.next_notice(),
+            Self::Proxy(proxy) => proxy.next_notice(),
+        }
+    }
+
+    /// Whether other threads wait for this driver to flush the links and the log.
+    pub(super) fn needs_flush(&self) -> bool {
+        matches!(self, Self::Direct(host) if host.needs_flush())
+    }
+
+    /// Sends the reported envelopes; a proxy forwards them later, with the records. Returns whether any are left for a task on this thread.
+    pub(super) fn flush_links(&mut self) -> bool {
+        match self {
+            Self::Direct(host) => host.flush_links(),
+            Self::Proxy(_) => false,
+        }
+    }
+
+    /// Returns once the reported records are durable or are waiting for disk space. `has_outgoing` is true if tasks on this thread have
+    /// data to send.
+    pub(super) async fn flush_log(&mut self, has_outgoing: bool) -> Result<(), NodeError> {
+        match self {
+            Self::Direct(host) => host.flush_log(has_outgoing).await,
+            Self::Proxy(proxy) => proxy.flush().await,
+        }
+    }
+
+    /// Ends an iteration. `is_tick_due` is true if periodic work should run.
+    pub(super) async fn end_iteration(&mut self, now: Instant, is_tick_due: bool) -> Result<(), NodeError> {
+        match self {
+            Self::Direct(host) => host.end_iteration(now, is_tick_due),
+            Self::Proxy(proxy) => proxy.flush().await,
+        }
+    }
+
+    /// Called after the driver's last iteration.
+    pub(super) fn close(&mut self) -> Result<(), NodeError> {
+        match self {
+            Self::Direct(host) => host.sync(),
+            Self::Proxy(_) => Ok(()),
+        }
+    }
+}
+
+impl ReportSink for HostLink {
+    fn report(&mut self, report: Report) {
+        match self {
+            Self::Direct(host) => host.handle_report(report),
+            Self::Proxy(proxy) => proxy.report(report),
+        }
+    }
+
+    fn checkpoint(&mut self, group: GroupId, records: Records) {
+        match self {
+            Self::Direct(host) => host.checkpoint(group, records),
+            // A protocol's records cross threads only as bytes.
+            Self::Proxy(proxy) => proxy.report(Report::Checkpoint(group, records.collect())),
+        }
+    }
+}

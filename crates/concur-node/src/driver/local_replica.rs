@@ -1,0 +1,298 @@
+//! `LocalReplica` is a group's replica on this node, with the requests that wait for it.
+
+use super::member_ids::MemberIds;
+use super::reports::{EngineRequest, GroupRegistration};
+use crate::config::GroupOptions;
+use crate::group_table::GroupEntry;
+use crate::handle::token::{TOKEN_LEVEL, TokenWaiter};
+use crate::handle::{Answer, ReadCallback, SnapshotSource, TokenRefused, TokenRequest};
+use crate::ids::Identity;
+use crate::peers::{Attributes, GroupListing, LocalIdentity};
+use bytes::Bytes;
+use concur_core::{Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine};
+use concur_peers::Configuration;
+use concur_replica::{Consistency, Event, Refused, Replica, Request, Token};
+use slab::Slab;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// The timeout of the initial read. If the replica takes longer to catch up, another read must trigger it again.
+const FIRST_READ_TIME_MAX: Duration = Duration::from_secs(3600);
+
+/// A replica and its pending requests.
+pub struct LocalReplica<M> {
+    pub(crate) id: GroupId,
+    pub(crate) name: String,
+    pub(crate) replica: Replica<M>,
+    /// Maps replica ids to node ids and back. The ids of removed members remain until they are reassigned.
+    pub(crate) member_ids: MemberIds,
+    /// The attributes that members have advertised, by node.
+    pub(crate) attributes: BTreeMap<u64, Attributes>,
+    /// Whether members and strategy may change.
+    pub(crate) dynamic: bool,
+    pub(crate) cached_status: CachedStatus,
+    pub(crate) now: Instant,
+    /// Whether commands that need disk space are rejected.
+    pub(crate) rejects_growth: bool,
+    pub(crate) stopping: bool,
+    /// The disk is a stale copy. A replica that forms a quorum by itself would keep committing, so only eventual reads are passed to it.
+    pub(crate) has_stale_disk: bool,
+    /// Requests that the driver must pass to the engine.
+    pub(crate) engine_requests: Vec<EngineRequest>,
+    waiters: Slab<Waiter<M>>,
+    /// Reads that must wait until a partly applied command is complete.
+    deferred_reads: Vec<(ReadCallback<M>, Answer)>,
+    /// An event was offered since the last step.
+    pub(super) has_new_events: bool,
+}
+
+/// The recipient of a request's response.
+pub(crate) enum Waiter<M> {
+    /// The node issued the request itself and ignores the response.
+    Internal,
+    /// A caller of the handle.
+    Reply(oneshot::Sender<Answer>),
+    /// A caller whose read token is updated with the response.
+    Token(TokenWaiter),
+    /// A caller that reads the state in memory.
+    ReadCallback(ReadCallback<M>),
+    /// A caller that reads the state from the engine.
+    Snapshot(oneshot::Sender<SnapshotSource>),
+}
+
+/// The replica's status as of the last refresh.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CachedStatus {
+    pub(crate) role: &'static str,
+    /// The leader, or the voter that acts as one.
+    pub(crate) leader: Option<ReplicaId>,
+    pub(crate) term: u64,
+    pub(crate) executed: u64,
+    pub(crate) stored: u64,
+    /// The epoch of the stored state, and its number of instances.
+    pub(crate) stored_at: (u64, u64),
+    pub(crate) unapplied: u64,
+    pub(crate) pending: u64,
+    pub(crate) failed: u64,
+    pub(crate) errors: Vec<String>,
+    /// The leader that was last logged.
+    pub(super) logged_leader: Option<ReplicaId>,
+    /// The last logged reason for delaying a transfer to the preferred leader.
+    pub(super) logged_transfer_delay: Option<String>,
+}
+
+impl<M: StateMachine> LocalReplica<M> {
+    pub(crate) fn new(options: &GroupOptions, me: &LocalIdentity, dynamic: bool, replica: Replica<M>) -> Self {
+        let mut local = Self {
+            id: options.id,
+            name: options.name.clone(),
+            member_ids: MemberIds::new(me.cluster, &replica.settings().configuration),
+            // The configuration may omit this node's client URLs, so take them from the node itself.
+            attributes: BTreeMap::from([(me.node, me.attributes())]),
+            deferred_reads: Vec::new(),
+            dynamic,
+            replica,
+            cached_status: CachedStatus::default(),
+            now: Instant::now(),
+            rejects_growth: false,
+            stopping: false,
+            has_stale_disk: false,
+            engine_requests: Vec::new(),
+            waiters: Slab::new(),
+            has_new_events: true,
+        };
+        // A new replica starts looking for a quorum at its first read. Issue one now instead of waiting for a client.
+        let (consistency, footprint) = (Consistency::Eventual, Footprint::Everything);
+        local.request(Waiter::Internal, Request::Read { consistency, footprint, query: None, timeout: FIRST_READ_TIME_MAX });
+        local
+    }
+
+    /// Describes the group to the host. `logged_bytes` is the size of the recovered records.
+    pub(crate) fn registration(&self, entry: Arc<GroupEntry>, logged_bytes: u64, checkpoint_bytes: u64) -> GroupRegistration {
+        let settings = self.replica.settings();
+        let (per_key, configuration) = (settings.order == Ordering::Partial, settings.configuration.clone());
+        let is_unused_founder = logged_bytes == 0 && configuration.epoch.0 == 0;
+        let listing = GroupListing { id: self.id, namespace: self.name.clone(), per_key, configuration, is_unused_founder };
+        GroupRegistration { entry, listing, logged_bytes, checkpoint_bytes }
+    }
+
+    /// The replica.
+    pub fn replica(&self) -> &Replica<M> {
+        &self.replica
+    }
+
+    /// The replica, for setting it up in [`Kind::attach`](crate::Kind::attach).
+    pub fn replica_mut(&mut self) -> &mut Replica<M> {
+        &mut self.replica
+    }
+
+    /// The client-visible id of the leader or acting leader, as of the last status refresh.
+    pub fn leader(&self) -> Option<u64> {
+        self.cached_status.leader.map(|id| self.member_ids.public_id(id))
+    }
+
+    /// Whether this node is the leader or acting leader, as of the last status refresh.
+    pub fn is_leader(&self) -> bool {
+        self.cached_status.leader == Some(self.me())
+    }
+
+    /// The leader's term, as of the last status refresh.
+    pub fn term(&self) -> u64 {
+        self.cached_status.term
+    }
+
+    /// The time at which the driver visited the group.
+    pub fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// Whether the group or the node is shutting down.
+    pub fn is_stopping(&self) -> bool {
+        self.stopping
+    }
+
+    /// Whether commands that need disk space are rejected.
+    pub fn rejects_growth(&self) -> bool {
+        self.rejects_growth
+    }
+
+    /// Queues an event for the replica's next step.
+    pub(crate) fn offer(&mut self, event: Event) {
+        self.has_new_events = true;
+        self.replica.offer(event);
+    }
+
+    /// Offers an event from a node, if that node has a replica id in this group.
+    pub(crate) fn offer_from(&mut self, node: u64, event: impl FnOnce(ReplicaId) -> Event) {
+        if let Some(id) = self.member_ids.id(node) {
+            self.offer(event(id));
+        }
+    }
+
+    /// Learns the member ids of a configuration reported by a peer, unless the replica has already reached its epoch.
+    pub(crate) fn learn_member_ids(&mut self, configuration: &Configuration) {
+        if configuration.epoch > self.epoch() {
+            self.member_ids.learn(configuration);
+        }
+    }
+
+    /// Submits a request to the replica on behalf of `waiter`.
+    pub(crate) fn request(&mut self, waiter: Waiter<M>, request: Request) {
+        if self.has_stale_disk && !matches!(request, Request::Read { consistency: Consistency::Eventual, .. }) {
+            return self.respond(waiter, Err(Refused::Stopping));
+        }
+        let token = Token(self.waiters.insert(waiter) as u64);
+        self.offer(Event::Request { token, request });
+    }
+
+    /// Sends the replies of a step to their waiters.
+    pub(super) fn send_replies(&mut self, replies: &mut Vec<(Token, Answer)>) {
+        if !self.deferred_reads.is_empty() && !self.replica.is_applying() {
+            for (callback, answer) in std::mem::take(&mut self.deferred_reads) {
+                self.respond(Waiter::ReadCallback(callback), answer);
+            }
+        }
+        for (token, answer) in replies.drain(..) {
+            if let Some(waiter) = self.waiters.try_remove(token.0 as usize) {
+                self.respond(waiter, answer);
+            }
+        }
+    }
+
+    fn respond(&mut self, waiter: Waiter<M>, answer: Answer) {
+        self.cached_status.failed += u64::from(answer.is_err());
+        match waiter {
+            Waiter::Internal => {}
+            Waiter::Reply(reply) => drop(reply.send(answer)),
+            Waiter::Token(waiter) => waiter.respond(answer, self.position()),
+            Waiter::Snapshot(reply) => self.engine_requests.push(EngineRequest::Snapshot(reply, answer.is_ok())),
+            Waiter::ReadCallback(callback) if answer.is_ok() && self.replica.is_applying() => self.deferred_reads.push((callback, answer)),
+            Waiter::ReadCallback(callback) => callback(answer.map(|reply| (self.replica.machine(), reply.stamp))),
+        }
+    }
+
+    /// Proposes a command and ignores its result.
+    pub fn propose(&mut self, body: Bytes) {
+        let timeout = Duration::from_secs(5);
+        self.request(Waiter::Internal, Request::Command { session: None, body, timeout });
+    }
+
+    /// Requests that the engine store all applied changes, after a read barrier if one completes before the deadline.
+    pub(crate) fn request_snapshot(&mut self, deadline: Instant, reply: oneshot::Sender<SnapshotSource>) {
+        let timeout = self.time_left(deadline);
+        let everything = Request::Read { consistency: Consistency::Strong, footprint: Footprint::Everything, query: None, timeout };
+        self.request(Waiter::Snapshot(reply), everything);
+    }
+
+    /// The time remaining until `deadline`.
+    pub(crate) fn time_left(&self, deadline: Instant) -> Duration {
+        deadline.saturating_duration_since(self.now)
+    }
+
+    /// The number of requests that await a response.
+    pub fn waiter_count(&self) -> usize {
+        self.waiters.len()
+    }
+
+    pub(crate) fn me(&self) -> ReplicaId {
+        self.replica.settings().config.me
+    }
+
+    /// Whether this node is missing from the current configuration.
+    pub fn is_removed(&self) -> bool {
+        self.replica.settings().configuration.member(self.me()).is_none()
+    }
+
+    /// The client-visible ids of the cluster and of this member.
+    pub fn identity(&self) -> Identity {
+        Identity { cluster: self.member_ids.public_cluster_id, member: self.member_ids.public_id(self.me()) }
+    }
+
+    pub(crate) fn voters(&self) -> ReplicaSet {
+        self.replica.settings().config.voters()
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.replica.settings().config.epoch
+    }
+
+    /// The applied position for read tokens; `None` until the group's feature level supports histories.
+    fn position(&self) -> Option<Position> {
+        let configuration = &self.replica.settings().configuration;
+        let (cluster, group, history) = (self.member_ids.public_cluster_id, self.id, configuration.history);
+        (configuration.level >= TOKEN_LEVEL).then(|| Position { cluster, group, history, applied: self.replica.mark().frontier })
+    }
+
+    /// Builds the replica request whose response reflects everything that `token` covers.
+    pub(super) fn build_token_request(&self, token: &ReadToken, kind: TokenRequest, timeout: Duration) -> Result<Request, TokenRefused> {
+        let configuration = &self.replica.settings().configuration;
+        let (cluster, history) = (self.member_ids.public_cluster_id, configuration.history);
+        let consistency = |level: Freshness| match configuration.level {
+            0..TOKEN_LEVEL if level.uses_token() => Err(TokenRefused::TooEarly),
+            _ => Ok(token.consistency(level, cluster, self.id, history)?),
+        };
+        Ok(match kind {
+            TokenRequest::Read { level, body } => {
+                let consistency = consistency(level)?;
+                let footprint = self.replica.machine().query_footprint(&body);
+                Request::Read { consistency, footprint, query: Some(body), timeout }
+            }
+            TokenRequest::Wait { level } => {
+                let consistency = consistency(level)?;
+                Request::Read { consistency, footprint: Footprint::Everything, query: None, timeout }
+            }
+            TokenRequest::Refresh { .. } => {
+                Request::Read { consistency: Consistency::Eventual, footprint: Footprint::Everything, query: None, timeout }
+            }
+            TokenRequest::Write { session, body } => {
+                let after = token.required_frontier(Freshness::Causal, cluster, self.id, history)?;
+                match after {
+                    Some(after) => Request::CommandAfter { after, session, body, timeout },
+                    None => Request::Command { session, body, timeout },
+                }
+            }
+        })
+    }
+}

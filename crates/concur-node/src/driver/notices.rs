@@ -1,0 +1,20 @@
+//! The messages from the host to a driver. They can cross threads, and are delivered in the order in which they were sent.
+
+use super::group::{GroupLaunch, GroupNotice};
+use concur_core::GroupId;
+use std::collections::BTreeSet;
+
+pub(super) enum Notice {
+    /// A notice for one group. It is dropped if the group has stopped.
+    Group(GroupId, GroupNotice),
+    /// A notice for every group of the driver.
+    AllGroups(GroupNotice),
+    /// The set of reachable nodes.
+    Connected(BTreeSet<u64>),
+    /// Start a group, and give it the node-wide notices that it has missed.
+    Start(Box<GroupLaunch>, Vec<GroupNotice>),
+    /// Remove a group, which has finished its work or run out of time.
+    Remove(GroupId),
+    /// Exit the event loop.
+    Stop,
+}

@@ -1,0 +1,391 @@
+//! `ReplicaGroup` implements [`Group`] for one type of state machine: it connects a replica to its handle and its background tasks, and
+//! performs its effects.
+
+use super::clock::{Clock, ConnectedNodes};
+use super::group::{Group, GroupIo, GroupNotice, StorageStatus, TICK_INTERVAL, next_tick};
+use super::group_tasks::GroupTasks;
+use super::local_replica::{LocalReplica, Waiter};
+use super::reports::{EngineRequest, GroupCondition, Report};
+use super::write_behind::WriteBehindQueue;
+use crate::handle::token::TokenWaiter;
+use crate::handle::{GroupRequest, TokenRequest};
+use crate::peers::PeerInfo;
+use concur_core::{Records, StateMachine, Time, Wire};
+use concur_peers::{ChangeError, Outcome};
+use concur_replica::{Event, Output, Refused, Reply, Request, ViewPart, ViewRequest};
+use concur_store::engine::EngineError;
+use std::task::Context;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+/// The maximum number of requests taken from the queue in one poll.
+const REQUESTS_PER_POLL_MAX: usize = 4096;
+/// The age at which a visit refreshes the cached status.
+const STATUS_AGE_MAX: Duration = Duration::from_millis(50);
+/// The tick interval of a group that has not stepped since its last tick and has no background work.
+const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct ReplicaGroup<M: StateMachine> {
+    local: LocalReplica<M>,
+    tasks: Option<Box<dyn GroupTasks<M>>>,
+    requests: mpsc::Receiver<GroupRequest<M>>,
+    request_buffer: Vec<GroupRequest<M>>,
+    out: Output,
+    /// `out` holds effects that have not been performed.
+    has_effects: bool,
+    /// The state has changed since the background tasks last saw it.
+    has_changed: bool,
+    status_refreshed_at: Option<Instant>,
+    reported_condition: GroupCondition,
+    /// Any visit from this time on is a tick. The group requests such a visit only if `needs_tick` is set.
+    tick_at: Time,
+    needs_tick: bool,
+    /// The engine cannot make changes durable.
+    is_engine_stalled: bool,
+    /// All client streams must close.
+    is_closing: bool,
+}
+
+impl<M: StateMachine> Group for ReplicaGroup<M> {
+    fn poll(&mut self, cx: &mut Context<'_>, now: Instant, nodes: &ConnectedNodes) -> bool {
+        self.local.now = now;
+        let has_task_requests = self.tasks.as_mut().is_some_and(|tasks| tasks.poll(cx, &mut self.local));
+        self.needs_tick |= has_task_requests;
+        let mut requests = std::mem::take(&mut self.request_buffer);
+        let _ = self.requests.poll_recv_many(cx, &mut requests, REQUESTS_PER_POLL_MAX);
+        let has_requests = !requests.is_empty();
+        requests.drain(..).for_each(|request| self.handle_request(request, nodes));
+        self.request_buffer = requests;
+        has_task_requests || has_requests
+    }
+
+    fn handle_notice(&mut self, notice: GroupNotice, io: &mut GroupIo<'_>) {
+        let local = &mut self.local;
+        match notice {
+            GroupNotice::Envelope { from, bytes } => local.offer_from(from, |from| Event::Message { from, bytes }),
+            GroupNotice::Durable(through) => local.offer(Event::Durable(through)),
+            GroupNotice::Stored(frontier) => local.offer(Event::Stored(*frontier)),
+            GroupNotice::Checkpoint => io.host.checkpoint(local.id, local.replica.checkpoint_lazily()),
+            GroupNotice::OpenView(view) => self.open_view(view, io),
+            GroupNotice::ViewUnavailable(view) => io.views.unavailable(local.id, view),
+            GroupNotice::NewerConfiguration(configuration) => local.learn_member_ids(&configuration),
+            GroupNotice::Health(node, health) => local.offer_from(node, |id| Event::Peer(id, health)),
+            GroupNotice::PeerInfo(node, peer_info) => self.handle_peer_info(node, &peer_info),
+            GroupNotice::Attributes(node, attributes) => drop(local.attributes.insert(node, *attributes)),
+            GroupNotice::StorageStatus(status) => self.handle_storage_status(*status),
+            GroupNotice::StaleDisk => local.has_stale_disk = true,
+            GroupNotice::Leave => self.handle_leave(),
+            GroupNotice::CloseStreams => self.is_closing = true,
+        }
+    }
+
+    fn handle_view_part(&mut self, view: u64, part: Option<ViewPart>) {
+        self.local.offer(Event::View(view, part));
+    }
+
+    fn step_if_due(&mut self, now: Time, clock: &Clock) -> bool {
+        if !self.has_effects && (self.local.has_new_events || self.local.replica.wake_at() <= now) {
+            self.out.clear();
+            (self.local.has_new_events, self.has_effects, self.needs_tick) = (false, true, true);
+            self.local.replica.step(clock.now(), clock.wall_ms(), &mut self.out);
+            self.has_changed |= self.out.state_changed;
+            // Notes about a single instance are not logged: there is one for every command.
+            for (note, _) in self.out.notes.iter().filter(|(_, instance)| instance.is_none()) {
+                tracing::debug!(namespace = self.local.name, "{note}");
+            }
+        }
+        self.has_effects
+    }
+
+    fn send_messages(&mut self, io: &mut GroupIo<'_>) {
+        let mut deferrable = self.out.deferrable_sends.drain(..).peekable();
+        for (index, send) in self.out.sends.drain(..).enumerate() {
+            let (to, bytes) = (self.local.member_ids.node(send.to), send.bytes);
+            io.host.report(match deferrable.next_if_eq(&index) {
+                Some(_) => Report::SendDeferred { to, bytes },
+                None => Report::Send { to, urgent: send.urgent, bytes },
+            });
+        }
+    }
+
+    fn reply_and_append(&mut self, io: &mut GroupIo<'_>) -> bool {
+        let (id, has_replies) = (self.local.id, !self.out.replies.is_empty());
+        self.local.send_replies(&mut self.out.replies);
+        if !self.out.records.is_empty() {
+            self.out.records.drain(..).for_each(|record| io.host.report(Report::Record(id, record)));
+            io.host.report(Report::LastTicket(id, self.out.last_ticket));
+        }
+        has_replies
+    }
+
+    fn finish_step(&mut self, io: &mut GroupIo<'_>) {
+        self.has_effects = false;
+        if self.is_engine_stalled {
+            let changes = self.out.write_batch.iter().flat_map(|batch| &batch.changes);
+            io.host.report(Report::UnstoredBytes(changes.filter_map(|change| Some(change.key.len() + change.value.as_ref()?.len())).sum()));
+        }
+        with_engine(io, |write_behind| self.store_changes(write_behind));
+        self.read_views(io);
+        self.report_configuration(io);
+    }
+
+    fn end_iteration(&mut self, now: Instant, clock: &Clock, io: &mut GroupIo<'_>) {
+        self.local.now = now;
+        if self.has_engine_requests() {
+            // The requests must see all changes so far.
+            with_engine(io, |write_behind| write_behind.write_pending_changes(self.local.id, &mut self.local.replica, None).map(drop));
+            self.local.engine_requests.drain(..).for_each(|request| io.host.report(Report::EngineRequest(self.local.id, request)));
+        }
+        let time = clock.time_of(now);
+        let is_tick_due = time >= self.tick_at;
+        if is_tick_due {
+            self.tick_at = next_tick(time);
+            self.tick(clock, io);
+        }
+        let is_refresh_due = is_tick_due || self.status_refreshed_at.is_none_or(|at| now.saturating_duration_since(at) >= STATUS_AGE_MAX);
+        if is_refresh_due {
+            self.status_refreshed_at = Some(now);
+            self.local.refresh_status(io.nodes);
+        }
+        let has_changed = std::mem::take(&mut self.has_changed);
+        if let Some(tasks) = &mut self.tasks {
+            if has_changed || is_refresh_due || tasks.has_pending_work() {
+                tasks.after_step(&mut self.local);
+            }
+            self.needs_tick = self.needs_tick || tasks.needs_ticks(&self.local);
+            if self.is_closing {
+                tasks.close();
+            }
+        }
+        let condition = self.local.condition();
+        self.needs_tick |= !condition.has_leader || self.local.stopping;
+        if std::mem::replace(&mut self.reported_condition, condition) != condition {
+            io.host.report(Report::Condition(self.local.id, condition));
+        }
+    }
+
+    fn wake_at(&self) -> Time {
+        let has_task_work = self.tasks.as_ref().is_some_and(|tasks| tasks.has_pending_work());
+        if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() {
+            return Time(0);
+        }
+        let tick_at = if self.needs_tick { self.tick_at } else { self.tick_at + (IDLE_TICK_INTERVAL - TICK_INTERVAL) };
+        tick_at.min(self.local.replica.wake_at())
+    }
+
+    fn waiter_count(&self) -> usize {
+        self.local.waiter_count()
+    }
+
+    fn is_applying(&self) -> bool {
+        self.local.replica.is_applying()
+    }
+
+    fn needs_view(&self, view: u64) -> bool {
+        self.local.replica.needs_view(view)
+    }
+
+    fn close(&mut self, io: &mut GroupIo<'_>) {
+        if let Some(tasks) = &mut self.tasks {
+            tasks.close();
+        }
+        with_engine(io, |write_behind| {
+            write_behind.abort_install(self.local.id)?;
+            write_behind.write_pending_changes(self.local.id, &mut self.local.replica, None).map(drop)
+        });
+    }
+
+    fn checkpoint(&mut self) -> Records {
+        self.local.replica.checkpoint_lazily()
+    }
+}
+
+impl<M: StateMachine> ReplicaGroup<M> {
+    /// `out` holds the effects of the replica's start.
+    pub(crate) fn new(
+        local: LocalReplica<M>,
+        tasks: Option<Box<dyn GroupTasks<M>>>,
+        out: Output,
+        requests: mpsc::Receiver<GroupRequest<M>>,
+    ) -> Self {
+        Self {
+            local,
+            tasks,
+            requests,
+            request_buffer: Vec::new(),
+            out,
+            has_effects: true,
+            has_changed: true,
+            status_refreshed_at: None,
+            reported_condition: GroupCondition::default(),
+            tick_at: Time(0),
+            needs_tick: true,
+            is_engine_stalled: false,
+            is_closing: false,
+        }
+    }
+
+    fn handle_request(&mut self, request: GroupRequest<M>, nodes: &ConnectedNodes) {
+        let local = &mut self.local;
+        match request {
+            GroupRequest::Command { body, reply, .. }
+                if local.rejects_growth && self.tasks.as_ref().is_none_or(|tasks| tasks.needs_space(&body)) =>
+            {
+                let _ = reply.send(Err(Refused::Busy));
+            }
+            GroupRequest::Command { session, body, deadline, reply } => {
+                let timeout = local.time_left(deadline);
+                local.request(Waiter::Reply(reply), Request::Command { session, body, timeout });
+            }
+            GroupRequest::Token { kind: TokenRequest::Write { body, .. }, reply, .. }
+                if local.rejects_growth && self.tasks.as_ref().is_none_or(|tasks| tasks.needs_space(&body)) =>
+            {
+                let _ = reply.send(Err(Refused::Busy.into()));
+            }
+            GroupRequest::Token { token, kind, deadline, reply } => {
+                let wrote = kind.is_write();
+                match local.build_token_request(&token, kind, local.time_left(deadline)) {
+                    Ok(request) => local.request(Waiter::Token(TokenWaiter { token, wrote, reply }), request),
+                    Err(refused) => drop(reply.send(Err(refused))),
+                }
+            }
+            GroupRequest::OpenSession { session, deadline, reply } => {
+                let timeout = local.time_left(deadline);
+                local.request(Waiter::Reply(reply), Request::OpenSession { session, timeout });
+            }
+            GroupRequest::Query { consistency, body, deadline, reply } => {
+                let (timeout, footprint) = (local.time_left(deadline), local.replica.machine().query_footprint(&body));
+                local.request(Waiter::Reply(reply), Request::Read { consistency, footprint, query: Some(body), timeout });
+            }
+            GroupRequest::Read { consistency, footprint, deadline, callback } => {
+                let timeout = local.time_left(deadline);
+                local.request(Waiter::ReadCallback(callback), Request::Read { consistency, footprint, query: None, timeout });
+            }
+            GroupRequest::Change { reply, .. } if !local.dynamic => {
+                let (body, stamp) = (Outcome::Refused(ChangeError::Static).to_bytes(), local.replica.stamp_now());
+                let _ = reply.send(Ok(Reply { body, stamp }));
+            }
+            GroupRequest::Change { change, deadline, reply } => {
+                let timeout = local.time_left(deadline);
+                local.request(Waiter::Reply(reply), Request::Change { change, timeout });
+            }
+            GroupRequest::Snapshot { deadline, reply } => local.request_snapshot(deadline, reply),
+            GroupRequest::Status(reply) => {
+                let mut status = local.status(nodes);
+                if let Some(tasks) = &self.tasks {
+                    tasks.fill_status(local.replica.machine(), &mut status);
+                }
+                let _ = reply.send(status);
+            }
+            GroupRequest::Defragment(reply) => local.engine_requests.push(EngineRequest::Defragment(reply)),
+        }
+    }
+
+    fn handle_peer_info(&mut self, node: u64, peer_info: &PeerInfo) {
+        self.local.offer_from(node, |id| Event::Level(id, peer_info.level));
+        let own_cluster_id = self.local.replica.settings().configuration.cluster_id;
+        if own_cluster_id != 0 && peer_info.cluster_id != 0 && peer_info.cluster_id != own_cluster_id {
+            self.local.replica.confirm_configuration();
+        }
+    }
+
+    /// Lets clients and operators see whether writes are rejected, and why.
+    fn handle_storage_status(&mut self, status: StorageStatus) {
+        (self.is_engine_stalled, self.needs_tick) = (status.is_engine_stalled, true);
+        self.local.rejects_growth = status.rejects_growth;
+        if let Some(tasks) = &self.tasks {
+            tasks.set_rejects_growth(status.rejects_growth);
+        }
+        self.local.replica.set_engine_out_of_space(status.is_engine_stalled);
+        self.local.cached_status.errors = status.errors;
+    }
+
+    fn handle_leave(&mut self) {
+        self.local.stopping = true;
+        self.local.offer(Event::Leave);
+    }
+
+    /// Opens a view of the group's state for a peer.
+    fn open_view(&mut self, view: u64, io: &mut GroupIo<'_>) {
+        let reader = io.write_behind.lock().reader();
+        match reader {
+            Some(engine) => io.views.open(self.local.id, view, engine, self.local.replica.settings().transfer_bytes_max),
+            None => io.views.unavailable(self.local.id, view),
+        }
+    }
+
+    fn has_engine_requests(&self) -> bool {
+        !self.local.engine_requests.is_empty() && !self.local.replica.is_applying()
+    }
+
+    fn tick(&mut self, clock: &Clock, io: &mut GroupIo<'_>) {
+        if let Some(tasks) = &mut self.tasks {
+            tasks.tick(&mut self.local, clock.wall_ms());
+        }
+        let LocalReplica { id, replica, now, .. } = &mut self.local;
+        let mut has_deferred_writes = false;
+        with_engine(io, |write_behind| {
+            has_deferred_writes = write_behind.write_pending_changes(*id, replica, Some(*now))?;
+            write_behind.flush()?;
+            replica.set_fetch_paused(write_behind.is_backlogged() || self.is_engine_stalled);
+            Ok(())
+        });
+        self.needs_tick = has_deferred_writes || replica.is_fetching();
+    }
+
+    /// Passes the step's snapshot parts and applied changes to the engine.
+    fn store_changes(&mut self, write_behind: &mut WriteBehindQueue) -> Result<(), EngineError> {
+        let (id, replica) = (self.local.id, &mut self.local.replica);
+        self.out.snapshot_parts.drain(..).try_for_each(|part| write_behind.install_part(id, part, replica))?;
+        if let Some(install) = self.out.install.take() {
+            write_behind.finish_install(id, install, replica)?;
+        }
+        if !replica.is_fetching() {
+            write_behind.abort_install(id)?;
+        }
+        replica.set_fetch_paused(write_behind.is_backlogged() || self.is_engine_stalled);
+        let Some(batch) = self.out.write_batch.take() else { return Ok(()) };
+        let is_urgent = batch.urgent;
+        write_behind.write(id, batch)?;
+        if is_urgent { write_behind.sync() } else { write_behind.advance_index(id, replica) }
+    }
+
+    fn read_views(&mut self, io: &mut GroupIo<'_>) {
+        for request in self.out.view_requests.drain(..) {
+            match request {
+                ViewRequest::Open(view) => self.local.engine_requests.push(EngineRequest::View(view)),
+                ViewRequest::Next(view) => {
+                    if let Some(part) = io.views.next(self.local.id, view) {
+                        self.local.offer(Event::View(view, Some(part)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn report_configuration(&mut self, io: &mut GroupIo<'_>) {
+        let Some(configuration) = self.out.configuration.take() else { return };
+        self.local.member_ids.learn(&configuration);
+        if configuration.epoch.0 > 0 {
+            let members: Vec<String> =
+                configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect();
+            tracing::info!(
+                namespace = self.local.name,
+                epoch = configuration.epoch.0,
+                strategy = configuration.strategy,
+                members = members.join(", "),
+                "the membership or the strategy changed"
+            );
+        }
+        io.host.report(Report::Configuration(self.local.id, configuration));
+    }
+}
+
+/// Runs `enqueue` on the write-behind queue, and reports any engine failure to the host.
+fn with_engine(io: &mut GroupIo<'_>, enqueue: impl FnOnce(&mut WriteBehindQueue) -> Result<(), EngineError>) {
+    // Release the lock at the end of this statement, because the host takes it too.
+    let result = enqueue(&mut io.write_behind.lock());
+    if let Err(error) = result {
+        io.host.report(Report::EngineFailed(error));
+    }
+}

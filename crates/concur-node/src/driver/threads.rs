@@ -1,0 +1,103 @@
+//! Placement of a node's groups on threads, each with a current-thread runtime and a driver.
+//!
+//! The groups that start with the node are assigned round-robin, and a later one goes to the thread with the fewest groups. The assignment
+//! is visible neither on disk nor to peers, so the number of threads may differ between restarts and between members.
+//!
+//! There is no work stealing and no load balancing.
+
+use super::clock::Clock;
+use super::event_loop::Driver;
+use super::group::{Group, GroupLaunch, StartedGroup};
+use super::host_link::HostLink;
+use super::proxy::{GroupThread, Proxy};
+use super::reports::GroupRegistration;
+use super::write_behind::SharedWriteBehind;
+use crate::error::{NodeError, io};
+use concur_core::GroupId;
+use std::sync::mpsc;
+use tokio::sync::watch;
+
+type LocalGroups = Vec<(GroupId, Box<dyn Group>)>;
+
+/// The groups that start with a node.
+pub(crate) struct GroupPlacement {
+    /// The groups on the calling thread.
+    pub(crate) groups: LocalGroups,
+    /// The threads that run the other groups. They wait for the host to start.
+    pub(crate) threads: Vec<GroupThread>,
+    /// All groups in their original order, each with the number of its thread. The calling thread is 0.
+    pub(crate) registrations: Vec<(usize, GroupRegistration)>,
+}
+
+/// Starts groups on at most `threads_max` threads, including this one, and waits until all have started.
+pub(crate) fn start_on_threads(
+    launches: Vec<GroupLaunch>,
+    threads_max: usize,
+    write_behind: &SharedWriteBehind,
+    clock: Clock,
+) -> Result<GroupPlacement, NodeError> {
+    let (total, count) = (launches.len(), threads_max.min(launches.len()).max(1));
+    let mut shares: Vec<Vec<_>> = (0..count).map(|_| Vec::new()).collect();
+    launches.into_iter().enumerate().for_each(|(index, launch)| shares[index % count].push(launch));
+    let (senders, receivers): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
+    let mut shares = shares.into_iter().zip(senders);
+    let local_share = shares.next();
+
+    let spawn = |(number, (share, sender))| spawn_driver(number, share, sender, write_behind, clock);
+    let mut threads = (1..).zip(shares).map(spawn).collect::<Result<Vec<_>, _>>()?;
+    let groups = local_share.map_or(Ok(Vec::new()), |(share, sender)| start_groups(share, &sender))?;
+    let receive = |thread: usize| match receivers[thread].recv() {
+        Ok(registration) => Ok((thread, registration)),
+        Err(_) => Err(threads[thread - 1].join().expect_err("a thread exits during startup only on an error")),
+    };
+    let registrations = (0..total).map(|index| index % count).map(receive).collect::<Result<_, _>>()?;
+    Ok(GroupPlacement { groups, threads, registrations })
+}
+
+/// Spawns a thread that has no groups yet.
+pub(crate) fn spawn_idle_driver(number: usize, write_behind: &SharedWriteBehind, clock: Clock) -> Result<GroupThread, NodeError> {
+    spawn_driver(number, Vec::new(), mpsc::channel().0, write_behind, clock)
+}
+
+fn spawn_driver(
+    number: usize,
+    launches: Vec<GroupLaunch>,
+    registrations: mpsc::Sender<GroupRegistration>,
+    write_behind: &SharedWriteBehind,
+    clock: Clock,
+) -> Result<GroupThread, NodeError> {
+    let write_behind = write_behind.clone();
+    let run = move |proxy, start_signal| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(io("cannot start a runtime"))?;
+        let groups = start_groups(launches, &registrations)?;
+        runtime.block_on(run_driver(groups, write_behind, proxy, clock, start_signal))
+    };
+    GroupThread::spawn(format!("groups-{number}"), run).map_err(io("cannot start a thread for groups"))
+}
+
+fn start_groups(launches: Vec<GroupLaunch>, registrations: &mpsc::Sender<GroupRegistration>) -> Result<LocalGroups, NodeError> {
+    let start = |launch: GroupLaunch| {
+        let StartedGroup { group, registration } = (launch.start)()?;
+        drop(registrations.send(registration));
+        Ok((launch.id, group))
+    };
+    launches.into_iter().map(start).collect()
+}
+
+/// Runs the driver of an additional thread, from when the host starts until the host stops it or is dropped.
+async fn run_driver(
+    groups: LocalGroups,
+    write_behind: SharedWriteBehind,
+    proxy: Proxy,
+    clock: Clock,
+    mut start_signal: watch::Receiver<()>,
+) -> Result<(), NodeError> {
+    if start_signal.changed().await.is_err() {
+        return Ok(());
+    }
+    tokio::select! {
+        biased;
+        _ = start_signal.changed() => Ok(()),
+        result = Driver::new(groups, write_behind, HostLink::Proxy(proxy), clock).run() => result,
+    }
+}

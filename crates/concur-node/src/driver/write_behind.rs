@@ -1,0 +1,317 @@
+//! The write-behind queue passes applied changes to the state engine in small batches, off the reply path.
+//!
+//! Changes are buffered here and sent to the engine's thread when they reach a size threshold, or at the next tick. While the engine's
+//! queue is full the buffer keeps growing. Above [`BUFFERED_BYTES_MAX`] the node rejects client commands until the engine catches up.
+//!
+//! If the engine has failed, changes are dropped: they remain in memory and in the log.
+//!
+//! A state machine that reports its full state instead of changes is read only when the engine is idle, and rarely enough that the scan
+//! takes a small share of the node's time. At most two copies of its state are queued here.
+
+use bytes::Bytes;
+use concur_core::{Change, GroupId, StateMachine, Wire};
+use concur_peers::PACKED_FORMAT_LEVEL;
+use concur_replica::{InstalledSnapshot, Replica, SnapshotPart, WriteBatch, configuration_of};
+use concur_store::engine::{
+    EngineCommand, EngineError, EngineEvent, EngineOptions, EngineReader, EngineThread, GroupWrite, RedbEngine, RedbStoredState,
+    SubmitError,
+};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+/// Buffered changes of this size are flushed without waiting for a tick.
+const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
+/// The buffer exceeds this size only if the engine cannot keep up.
+const BUFFERED_BYTES_MAX: usize = 128 << 20;
+/// After a full-state read, the node waits this multiple of the read's duration before the next one, up to `FULL_READ_BACKOFF_MAX`.
+const FULL_READ_BACKOFF_FACTOR: u32 = 20;
+const FULL_READ_BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// The buffered changes of one group.
+#[derive(Default)]
+struct BufferedChanges {
+    changes: Vec<(Bytes, Option<Bytes>)>,
+    bytes: usize,
+    mark: Bytes,
+    /// The changes replace the entire state.
+    is_full_state: bool,
+}
+
+/// The node's single [`WriteBehindQueue`]. All threads share it, so they share its limit and their commands stay in order.
+#[derive(Clone)]
+pub(crate) struct SharedWriteBehind(Arc<Mutex<WriteBehindQueue>>);
+
+impl SharedWriteBehind {
+    pub(crate) fn new(write_behind: WriteBehindQueue) -> Self {
+        Self(Arc::new(Mutex::new(write_behind)))
+    }
+
+    /// The lock is never held across an await. A panic while holding it stops the node and leaves only complete commands in the queue.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, WriteBehindQueue> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The changes and commands that have not yet been submitted to the engine.
+pub(crate) struct WriteBehindQueue {
+    engine: EngineThread,
+    failed: bool,
+    /// Optional writes are deferred, because disk space is low or the engine's readers are waiting.
+    pub(super) defers_maintenance: bool,
+    buffered: BTreeMap<GroupId, BufferedChanges>,
+    /// Commands that did not fit in the engine's queue, in order.
+    commands: VecDeque<EngineCommand>,
+    unsynced: bool,
+    /// Each group's most recent stored state: the one that it started with, or a snapshot whose installation has begun.
+    stored_states: BTreeMap<GroupId, RedbStoredState>,
+    /// The groups whose snapshot the engine is installing.
+    installing: BTreeSet<GroupId>,
+    /// For each state machine that reports its full state, the earliest time of the next read.
+    next_full_read: BTreeMap<GroupId, Instant>,
+}
+
+impl WriteBehindQueue {
+    /// Starts the engine's thread, and returns the queue and the receiver of engine events.
+    pub(crate) fn start(engine: RedbEngine) -> std::io::Result<(Self, mpsc::UnboundedReceiver<EngineEvent>)> {
+        let (events, receiver) = mpsc::unbounded_channel();
+        let report = move |event| {
+            if !matches!(event, EngineEvent::Written(..)) {
+                let _ = events.send(event);
+            }
+        };
+        let engine = EngineThread::spawn(engine, EngineOptions::default(), report)?;
+        let (buffered, commands, stored_states, installing, next_full_read) = Default::default();
+        Ok((
+            Self {
+                engine,
+                failed: false,
+                defers_maintenance: false,
+                buffered,
+                commands,
+                unsynced: false,
+                stored_states,
+                installing,
+                next_full_read,
+            },
+            receiver,
+        ))
+    }
+
+    /// Registers a group's stored state. A group that ran before keeps its entry, which also counts the installs that were aborted.
+    pub(crate) fn add_group(&mut self, group: GroupId, stored_state: &RedbStoredState) {
+        self.stored_states.entry(group).or_insert_with(|| stored_state.clone());
+    }
+
+    /// Stops submitting commands to a failed engine.
+    pub(crate) fn mark_engine_failed(&mut self) {
+        self.failed = true;
+        self.buffered.clear();
+        self.commands.clear();
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failed
+    }
+
+    /// Buffers a group's changes.
+    pub(crate) fn write(&mut self, group: GroupId, batch: WriteBatch) -> Result<(), EngineError> {
+        if self.failed {
+            return Ok(());
+        }
+        if batch.urgent {
+            self.engine.expedite_sync();
+        }
+        let buffered = self.buffered.entry(group).or_default();
+        if batch.is_full_state {
+            *buffered = BufferedChanges { is_full_state: true, ..BufferedChanges::default() };
+        }
+        buffered.bytes +=
+            batch.changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len) + 32).sum::<usize>();
+        let changes = batch.changes.into_iter().map(|change| (change.key, change.value));
+        if buffered.changes.is_empty() {
+            // This reuses the allocation, which is large after a mass deletion.
+            buffered.changes = changes.collect();
+        } else {
+            buffered.changes.extend(changes);
+        }
+        buffered.mark = batch.mark.to_bytes();
+        if buffered.bytes > 2 * BUFFERED_BYTES_MAX {
+            // The engine accepts no writes while it verifies its file, but other members keep proposing. Block to bound the buffer.
+            self.engine.reader().wait_until_verified()?;
+        }
+        if buffered.bytes >= FLUSH_THRESHOLD_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// Keeps the index in step with changes that were flushed between ticks.
+    pub(crate) fn advance_index<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<(), EngineError> {
+        if self.buffered.contains_key(&group) { Ok(()) } else { self.run_maintenance(group, replica).map(drop) }
+    }
+
+    /// Reports to the replica whether the engine is still verifying its file. If the engine is keeping up, packs part of its file or
+    /// checkpoints part of the index.
+    /// Returns whether work may be left for the next tick.
+    fn run_maintenance<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<bool, EngineError> {
+        let is_verifying = !self.engine.reader().is_verified();
+        replica.set_engine_verifying(is_verifying);
+        if self.failed || !replica.can_use_packed_format() {
+            return Ok(is_verifying);
+        }
+        if is_verifying || self.defers_maintenance || !self.commands.is_empty() {
+            return Ok(true);
+        }
+        let command = if self.engine.reader().is_packed() {
+            let batch: Vec<_> = replica.index_changes().into_iter().map(|change| (change.key, change.value)).collect();
+            if batch.is_empty() {
+                return Ok(false);
+            }
+            EngineCommand::WriteIndex(group, batch)
+        } else if self.engine.queued_bytes() == 0 {
+            EngineCommand::Pack
+        } else {
+            return Ok(true);
+        };
+        self.unsynced = true;
+        self.enqueue(command).map(|()| true)
+    }
+
+    /// Writes the output that steps do not return: the latest changes and the index. If `now` is given, a state machine that reports its
+    /// full state is read only if its backoff has elapsed and the engine is idle. Returns whether work may be left for the next tick.
+    pub(crate) fn write_pending_changes<M: StateMachine>(
+        &mut self,
+        group: GroupId,
+        replica: &mut Replica<M>,
+        now: Option<Instant>,
+    ) -> Result<bool, EngineError> {
+        let is_busy = || self.failed || !self.commands.is_empty() || self.engine.queued_bytes() > 0;
+        let should_defer = replica.reports_full_state()
+            && now.is_some_and(|now| self.next_full_read.get(&group).is_some_and(|until| now < *until) || is_busy());
+        let start = Instant::now();
+        if !should_defer && let Some(batch) = replica.take_unflushed() {
+            let end = Instant::now();
+            self.next_full_read.insert(group, end + (FULL_READ_BACKOFF_FACTOR * (end - start)).min(FULL_READ_BACKOFF_MAX));
+            self.write(group, batch)?;
+        }
+        Ok(self.run_maintenance(group, replica)? || should_defer)
+    }
+
+    /// Passes one part of an incoming snapshot to the engine, so that little work remains when the last part arrives.
+    pub(crate) fn install_part<M: StateMachine>(
+        &mut self,
+        group: GroupId,
+        part: SnapshotPart,
+        replica: &mut Replica<M>,
+    ) -> Result<(), EngineError> {
+        if part.first {
+            let stored_state = self.stored_states[&group].next_generation();
+            replica.attach_staged_snapshot(Arc::new(stored_state.clone()));
+            self.stored_states.insert(group, stored_state);
+            self.installing.insert(group);
+            if configuration_of(&part.entries.to_vec())
+                .is_ok_and(|stored| stored.is_some_and(|configuration| configuration.level >= PACKED_FORMAT_LEVEL))
+            {
+                self.commands.push_back(EngineCommand::Pack);
+            }
+            self.commands.push_back(EngineCommand::BeginInstall(group));
+        }
+        self.commands.push_back(EngineCommand::InstallEncoded(group, part.entries));
+        self.submit()
+    }
+
+    /// Discards the installed parts of a snapshot that the group is no longer fetching.
+    pub(crate) fn abort_install(&mut self, group: GroupId) -> Result<(), EngineError> {
+        if !self.installing.remove(&group) {
+            return Ok(());
+        }
+        self.commands.push_back(EngineCommand::AbortInstall(group));
+        self.submit()
+    }
+
+    /// Whether commands are waiting for the engine, so that snapshot fetches should pause.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        !self.commands.is_empty()
+    }
+
+    /// Replaces a group's state with the snapshot whose parts were installed.
+    pub(crate) fn finish_install<M: StateMachine>(
+        &mut self,
+        group: GroupId,
+        install: InstalledSnapshot,
+        replica: &mut Replica<M>,
+    ) -> Result<(), EngineError> {
+        replica.attach_stored_state(Arc::new(self.stored_states[&group].clone()));
+        self.installing.remove(&group);
+        self.buffered.remove(&group);
+        self.commands.push_back(EngineCommand::FinishInstall(group, install.mark.to_bytes()));
+        self.submit()
+    }
+
+    /// Submits all buffered changes to the engine.
+    pub(crate) fn flush(&mut self) -> Result<(), EngineError> {
+        self.submit()?;
+        if !self.commands.is_empty() {
+            return Ok(());
+        }
+        self.enqueue_buffered();
+        self.submit()
+    }
+
+    /// Enqueues all buffered changes after the waiting commands.
+    fn enqueue_buffered(&mut self) {
+        for (group, buffered) in std::mem::take(&mut self.buffered) {
+            let write = GroupWrite { group, batch: buffered.changes, mark: buffered.mark };
+            self.commands.push_back(if buffered.is_full_state { EngineCommand::Replace(write) } else { EngineCommand::Write(write) });
+            self.unsynced = true;
+        }
+    }
+
+    /// Requests a sync if the engine has received changes since the last one.
+    pub(crate) fn sync(&mut self) -> Result<(), EngineError> {
+        self.flush()?;
+        if std::mem::take(&mut self.unsynced) {
+            self.commands.push_back(EngineCommand::Sync);
+        }
+        self.submit()
+    }
+
+    /// Enqueues a command after all earlier changes.
+    pub(crate) fn enqueue(&mut self, command: EngineCommand) -> Result<(), EngineError> {
+        self.enqueue_buffered();
+        self.commands.push_back(command);
+        self.submit()
+    }
+
+    /// A reader of the engine's state; `None` if the engine has failed.
+    pub(crate) fn reader(&self) -> Option<Arc<dyn EngineReader>> {
+        (!self.failed).then(|| self.engine.reader())
+    }
+
+    /// Whether the buffer has exceeded its limit, so that new commands should be rejected.
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.buffered.values().map(|buffered| buffered.bytes).sum::<usize>() > BUFFERED_BYTES_MAX
+    }
+
+    fn submit(&mut self) -> Result<(), EngineError> {
+        if self.failed {
+            self.commands.clear();
+        }
+        while let Some(command) = self.commands.pop_front() {
+            match self.engine.submit(command) {
+                Ok(()) => {}
+                Err(SubmitError::Busy(command)) => {
+                    self.commands.push_front(command);
+                    return Ok(());
+                }
+                Err(SubmitError::Failed(error)) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a replica's entire state as one write batch.
+pub(crate) fn full_state_batch<M: StateMachine>(replica: &Replica<M>) -> WriteBatch {
+    let changes = replica.snapshot().1.into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
+    WriteBatch { changes, mark: replica.mark(), urgent: true, is_full_state: true }
+}

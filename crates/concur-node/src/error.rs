@@ -1,0 +1,96 @@
+//! The errors that prevent a node from starting, or stop it.
+
+use concur_core::Corrupt;
+use concur_store::dir::DirError;
+use concur_store::engine::EngineError;
+use concur_store::log::LogError;
+use concur_tls::TlsError;
+use std::path::PathBuf;
+
+/// An error that prevents a node from starting, or stops it. Each message says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirError),
+    /// The log cannot be used, or failed.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// The engine cannot be opened.
+    #[error("{0}. The state in the data directory cannot be read; if the disk is healthy, report this as a bug")]
+    Engine(#[from] EngineError),
+    /// The recovered data is inconsistent.
+    #[error(
+        "group `{group}`: {error}. This node must not vote with this data: move the data directory away and let the node rejoin with \
+        an empty one"
+    )]
+    Corrupt {
+        /// The namespace.
+        group: String,
+        /// The inconsistency.
+        error: Corrupt,
+    },
+    /// The data directory was written with a different system description.
+    #[error(
+        "error[C061]: the data in {} was written by another system: {difference}. Votes cast under one description are invalid under \
+        another. Correct the configuration, or start with an empty data directory",
+        path.display()
+    )]
+    OtherSystem {
+        /// The data directory.
+        path: PathBuf,
+        /// The difference between the two descriptions.
+        difference: String,
+    },
+    /// The node cannot listen on an address.
+    #[error("cannot listen on {address}: {source}. Choose another address, or stop the process that uses this one")]
+    Listen {
+        /// The address.
+        address: String,
+        /// The I/O error.
+        source: std::io::Error,
+    },
+    /// TLS cannot be set up.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The password or token options are invalid.
+    #[cfg(feature = "serve")]
+    #[error("error[C070]: {0}")]
+    Auth(#[from] AuthSetupError),
+    /// The cluster rejected this node's request to join.
+    #[error("error[C063]: this node cannot join: {why}")]
+    Join {
+        /// The reason.
+        why: String,
+    },
+    /// Another operating system call failed.
+    #[error("{what}: {source}")]
+    Io {
+        /// The operation that failed.
+        what: String,
+        /// The I/O error.
+        source: std::io::Error,
+    },
+}
+
+/// A frontend's reason for rejecting its authentication options.
+#[cfg(feature = "serve")]
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct AuthSetupError(#[from] Box<dyn std::error::Error + Send + Sync>);
+
+#[cfg(feature = "serve")]
+impl From<concur_http::ListenError> for NodeError {
+    fn from(error: concur_http::ListenError) -> Self {
+        match error {
+            concur_http::ListenError::Tls(error) => Self::Tls(error),
+            concur_http::ListenError::Bind { address, source } => Self::Listen { address, source },
+        }
+    }
+}
+
+/// Returns a function that wraps an I/O error of the operation `what`.
+pub fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> NodeError {
+    let what = what.into();
+    move |source| NodeError::Io { what, source }
+}

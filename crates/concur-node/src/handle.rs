@@ -1,0 +1,385 @@
+//! The request handle: the interface to a group on this node, for any state machine. Frontends and embedding applications use only this.
+//!
+//! Requests reach the node's thread through one bounded queue, and each response returns on a one-shot channel, so a request spawns no task
+//! and takes no lock. When the queue or the [`InFlightBudget`] is full, a request is rejected immediately. Every request receives exactly one response.
+
+mod any;
+mod budget;
+mod session;
+mod status;
+pub(crate) mod token;
+
+pub use any::AnyHandle;
+pub use budget::{IN_FLIGHT_BYTES_MAX, InFlightBudget};
+pub use session::Session;
+pub use status::{GroupStatus, MemberStatus};
+pub use token::{ReadOptions, TokenRefused, TokenRequest, TokenResult};
+
+use bytes::Bytes;
+use concur_core::{Footprint, GroupId, ReadToken, SessionId, StateMachine, Wire};
+use concur_peers::{Change, ChangeError, Configuration, Outcome};
+pub use concur_replica::{BATCHES_IN_FLIGHT_MAX, Consistency, Level, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp};
+use concur_store::engine::{EngineError, EngineReader, StateView};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, oneshot};
+
+/// The interval between retries of a change after a transient rejection.
+const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The result of a command or a query.
+pub type Answer = Result<Reply, Refused>;
+
+/// Why a change of membership or strategy did not succeed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReconfigureError {
+    /// The group rejected the change; it had no effect.
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    /// This member could not process the request, or timed out.
+    #[error(transparent)]
+    Refused(#[from] Refused),
+}
+
+/// A callback that is called once with the state for a read, on the node's thread.
+pub type ReadCallback<M> = Box<dyn FnOnce(Result<(&M, Stamp), Refused>) + Send>;
+
+/// A request to a group.
+pub enum GroupRequest<M> {
+    /// Apply a command.
+    Command {
+        /// The command's position in a session, if any.
+        session: Option<SessionPosition>,
+        /// The command, in the state machine's encoding.
+        body: Bytes,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// Receives the response.
+        reply: oneshot::Sender<Answer>,
+    },
+    /// Serve a read or a write after everything that a token covers.
+    Token {
+        /// The client's read token.
+        token: ReadToken,
+        /// The read or write to perform.
+        kind: TokenRequest,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// Receives the response.
+        reply: oneshot::Sender<TokenResult>,
+    },
+    /// Open a session.
+    OpenSession {
+        /// The session's random id.
+        session: SessionId,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// Receives the response.
+        reply: oneshot::Sender<Answer>,
+    },
+    /// Run a query in the state machine's encoding.
+    Query {
+        /// The read's consistency.
+        consistency: Consistency,
+        /// The query.
+        body: Bytes,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// Receives the response.
+        reply: oneshot::Sender<Answer>,
+    },
+    /// Read the state through a callback.
+    Read {
+        /// The read's consistency.
+        consistency: Consistency,
+        /// The part of the state that is read.
+        footprint: Footprint,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// The function to call with the state.
+        callback: ReadCallback<M>,
+    },
+    /// Change the membership or the strategy.
+    Change {
+        /// The change to make.
+        change: Change,
+        /// When the caller stops waiting.
+        deadline: Instant,
+        /// Receives the response, whose body is a [`concur_peers::Outcome`].
+        reply: oneshot::Sender<Answer>,
+    },
+    /// Access the entire applied state in the engine, after a read barrier if one completes in time.
+    Snapshot {
+        /// When the node stops waiting for the barrier.
+        deadline: Instant,
+        /// Receives the response.
+        reply: oneshot::Sender<SnapshotSource>,
+    },
+    /// Report the group's status.
+    Status(oneshot::Sender<GroupStatus>),
+    /// Return the storage engine's unused space to the file system.
+    Defragment(oneshot::Sender<Result<(), DefragmentError>>),
+}
+
+/// Why a defragmentation failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DefragmentError {
+    /// An open snapshot still needs its pages.
+    #[error("a snapshot is in progress; retry when it has finished")]
+    Busy,
+    /// The disk has too little free space to move the data.
+    #[error("the disk has too little free space to defragment")]
+    NoSpace,
+    /// The node or its engine has stopped.
+    #[error("the node is stopping")]
+    Stopped,
+}
+
+/// Access to a group's state in the engine, including everything that this node had applied when it was requested.
+#[derive(Clone)]
+pub struct SnapshotSource {
+    pub(crate) engine: Arc<dyn EngineReader>,
+    pub(crate) group: GroupId,
+    /// Whether the state includes every write that was acknowledged before the request.
+    pub caught_up: bool,
+}
+
+impl SnapshotSource {
+    /// Opens an immutable view. It reads from the disk, so do not call it on the node's thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read or has no state for the group.
+    pub fn view(&self) -> Result<StateView, EngineError> {
+        let missing_state = || EngineError { operation: "read", full: false, message: "the group has no state".into() };
+        self.engine.view(self.group)?.ok_or_else(missing_state)
+    }
+}
+
+impl std::fmt::Debug for SnapshotSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SnapshotSource").field("group", &self.group).field("caught_up", &self.caught_up).finish_non_exhaustive()
+    }
+}
+
+/// A handle to one group on one node.
+pub struct Handle<M> {
+    requests: mpsc::Sender<GroupRequest<M>>,
+    budget: Arc<InFlightBudget>,
+}
+
+impl<M> Clone for Handle<M> {
+    fn clone(&self) -> Self {
+        Self { requests: self.requests.clone(), budget: self.budget.clone() }
+    }
+}
+
+impl<M> std::fmt::Debug for Handle<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Handle")
+    }
+}
+
+impl<M: StateMachine> Handle<M> {
+    /// Returns a handle and its queue, which holds at most `requests_max` requests.
+    pub fn new(requests_max: usize) -> (Self, mpsc::Receiver<GroupRequest<M>>) {
+        Self::with_budget(requests_max, Arc::default())
+    }
+
+    /// Like [`new`](Self::new), with a budget for commands in flight that other handles may share.
+    #[doc(hidden)]
+    pub fn with_budget(requests_max: usize, budget: Arc<InFlightBudget>) -> (Self, mpsc::Receiver<GroupRequest<M>>) {
+        let (requests, receiver) = mpsc::channel(requests_max);
+        (Self { requests, budget }, receiver)
+    }
+
+    /// Proposes a command and waits for its reply. Within a session the group applies it at most once.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused::Busy`] if a queue is full, [`Refused::Stopping`] if the node is shutting down, and [`Refused::Unknown`] if the
+    /// command may or may not be applied. See [`Refused`] for the other cases.
+    pub async fn execute(&self, session: Option<SessionPosition>, body: Bytes, timeout: Duration) -> Answer {
+        self.execute_until(session, body, Instant::now() + timeout).await
+    }
+
+    /// Enqueues the command immediately, before the returned future is polled.
+    #[doc(hidden)]
+    pub fn execute_until(&self, session: Option<SessionPosition>, body: Bytes, deadline: Instant) -> impl Future<Output = Answer> {
+        let queued = self
+            .budget
+            .reserve(body.len())
+            .and_then(|reservation| Ok((reservation, self.enqueue(|reply| GroupRequest::Command { session, body, deadline, reply })?)));
+        async {
+            let (_reservation, response) = queued?;
+            response.await.unwrap_or(Err(Refused::Unknown))
+        }
+    }
+
+    /// Opens a session.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`execute`](Self::execute).
+    pub async fn open_session(&self, session: SessionId, timeout: Duration) -> Answer {
+        let deadline = Instant::now() + timeout;
+        self.request(|reply| GroupRequest::OpenSession { session, deadline, reply }).await?
+    }
+
+    /// Runs a query at a [`Level`], or at a more specific [`Consistency`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full, the node is shutting down, or the read cannot be served at that level before the timeout.
+    pub async fn query(&self, level: impl Into<Consistency>, body: Bytes, timeout: Duration) -> Answer {
+        let (consistency, deadline) = (level.into(), Instant::now() + timeout);
+        self.request(|reply| GroupRequest::Query { consistency, body, deadline, reply }).await?
+    }
+
+    /// Calls `read` with the state, at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one key.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`query`](Self::query), and with [`Refused::NeedsQuery`] if a partial order cannot serve the read through
+    /// a callback.
+    pub async fn read_with<T, F>(
+        &self,
+        level: impl Into<Consistency>,
+        footprint: Footprint,
+        timeout: Duration,
+        read: F,
+    ) -> Result<(T, Stamp), Refused>
+    where
+        T: Send + 'static,
+        F: FnOnce(&M) -> T + Send + 'static,
+    {
+        self.read_until(level.into(), footprint, Instant::now() + timeout, read).await
+    }
+
+    #[doc(hidden)]
+    pub async fn read_until<T, F>(
+        &self,
+        consistency: Consistency,
+        footprint: Footprint,
+        deadline: Instant,
+        read: F,
+    ) -> Result<(T, Stamp), Refused>
+    where
+        T: Send + 'static,
+        F: FnOnce(&M) -> T + Send + 'static,
+    {
+        let make_request = |reply: oneshot::Sender<Result<(T, Stamp), Refused>>| GroupRequest::Read {
+            consistency,
+            footprint,
+            deadline,
+            callback: Box::new(move |state| {
+                // Skip the work if the caller has gone away.
+                if !reply.is_closed() {
+                    let _ = reply.send(state.map(|(machine, stamp)| (read(machine), stamp)));
+                }
+            }),
+        };
+        self.request(make_request).await?
+    }
+
+    /// Changes the membership or the strategy. The reply's body is a [`concur_peers::Outcome`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full, the node is shutting down, or the request times out. A change that the group rejects is
+    /// reported in the outcome.
+    pub async fn change(&self, change: Change, timeout: Duration) -> Answer {
+        self.change_until(change, Instant::now() + timeout).await
+    }
+
+    #[doc(hidden)]
+    pub async fn change_until(&self, change: Change, deadline: Instant) -> Answer {
+        self.request(|reply| GroupRequest::Change { change, deadline, reply }).await?
+    }
+
+    /// Changes the membership or the strategy, retrying until the timeout while `is_transient` accepts the rejection. This matches how
+    /// other requests wait for a quorum: a member whose disk stalled, or that has not yet reported in this epoch, may return shortly.
+    pub(crate) async fn change_with_retry(&self, change: Change, timeout: Duration, is_transient: fn(&ChangeError) -> bool) -> Answer {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            let reply = self.change(change.clone(), time_left).await?;
+            let should_retry = matches!(Outcome::from_bytes(&reply.body), Ok(Outcome::Refused(error)) if is_transient(&error));
+            if !should_retry || deadline.saturating_duration_since(Instant::now()) <= CHANGE_RETRY_INTERVAL {
+                return Ok(reply);
+            }
+            tokio::time::sleep(CHANGE_RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Changes the membership or the strategy, and returns the resulting configuration. Waits up to `timeout` while another change is in
+    /// progress or too few of the new voters are available.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ReconfigureError::Change`] if the group rejects the change, and [`ReconfigureError::Refused`] if this member cannot
+    /// process the request in time.
+    pub async fn reconfigure(&self, change: Change, timeout: Duration) -> Result<Configuration, ReconfigureError> {
+        let is_transient = |error: &ChangeError| matches!(error, ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. });
+        let reply = self.change_with_retry(change, timeout, is_transient).await?;
+        match Outcome::from_bytes(&reply.body) {
+            Ok(Outcome::Done(configuration)) => Ok(configuration),
+            Ok(Outcome::Refused(error)) => Err(error.into()),
+            // Unreachable in practice, because the replica encoded the outcome.
+            Err(_) => Err(Refused::Unknown.into()),
+        }
+    }
+
+    /// Returns access to the entire applied state. It includes every write acknowledged so far, if the other members respond in time. In a
+    /// namespace ordered per key it is this node's own state.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full, the node is shutting down, or its engine has failed.
+    pub async fn snapshot_source(&self, timeout: Duration) -> Result<SnapshotSource, Refused> {
+        self.snapshot_source_until(Instant::now() + timeout).await
+    }
+
+    #[doc(hidden)]
+    pub async fn snapshot_source_until(&self, deadline: Instant) -> Result<SnapshotSource, Refused> {
+        self.request(|reply| GroupRequest::Snapshot { deadline, reply }).await
+    }
+
+    /// Returns the group's status.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refused`] if the queue is full or the node has stopped.
+    pub async fn status(&self) -> Result<GroupStatus, Refused> {
+        self.request(GroupRequest::Status).await
+    }
+
+    /// Returns the storage engine's unused space to the file system.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a snapshot is in progress, the disk has too little free space, or the node or its engine has stopped.
+    pub async fn defragment(&self) -> Result<(), DefragmentError> {
+        self.request(GroupRequest::Defragment).await.unwrap_or(Err(DefragmentError::Stopped))
+    }
+
+    /// Whether the node has stopped accepting requests.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        self.requests.is_closed()
+    }
+
+    async fn request<T>(&self, make_request: impl FnOnce(oneshot::Sender<T>) -> GroupRequest<M>) -> Result<T, Refused> {
+        // A dropped sender means that the node has stopped. The proposal may still be applied.
+        self.enqueue(make_request)?.await.map_err(|_| Refused::Unknown)
+    }
+
+    fn enqueue<T>(&self, make_request: impl FnOnce(oneshot::Sender<T>) -> GroupRequest<M>) -> Result<oneshot::Receiver<T>, Refused> {
+        let (reply, response) = oneshot::channel();
+        self.requests.try_send(make_request(reply)).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => Refused::Busy,
+            mpsc::error::TrySendError::Closed(_) => Refused::Stopping,
+        })?;
+        Ok(response)
+    }
+}

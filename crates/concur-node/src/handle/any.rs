@@ -1,0 +1,71 @@
+//! `AnyHandle` is a group's handle without the type of its state machine.
+
+use super::{Answer, GroupStatus, Handle, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
+use bytes::Bytes;
+use concur_core::{Freshness, ReadToken, SessionId, StateMachine};
+use concur_peers::{Change, ChangeError};
+use concur_replica::Refused;
+use std::any::Any;
+use std::pin::Pin;
+use std::time::Duration;
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// A [`Handle`] without the type of its state machine.
+#[allow(missing_docs, reason = "each method is documented on `Handle`")]
+pub trait AnyHandle: Any + Send + Sync {
+    fn read(
+        &self,
+        token: ReadToken,
+        options: ReadOptions,
+        default: Freshness,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<(Freshness, TokenResult)>;
+    fn with_token(&self, token: ReadToken, operation: TokenRequest, timeout: Duration) -> BoxFuture<TokenResult>;
+    fn open_session(&self, session: SessionId, timeout: Duration) -> BoxFuture<Answer>;
+    fn status(&self) -> BoxFuture<Result<GroupStatus, Refused>>;
+    fn change(&self, change: Change, timeout: Duration) -> BoxFuture<Answer>;
+    fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>>;
+}
+
+impl<M: StateMachine> AnyHandle for Handle<M> {
+    fn read(
+        &self,
+        token: ReadToken,
+        options: ReadOptions,
+        default: Freshness,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<(Freshness, TokenResult)> {
+        let handle = self.clone();
+        Box::pin(async move { Handle::read(&handle, token, options, default, body, timeout).await })
+    }
+
+    fn with_token(&self, token: ReadToken, operation: TokenRequest, timeout: Duration) -> BoxFuture<TokenResult> {
+        let handle = self.clone();
+        Box::pin(async move { Handle::with_token(&handle, token, operation, timeout).await })
+    }
+
+    fn open_session(&self, session: SessionId, timeout: Duration) -> BoxFuture<Answer> {
+        let handle = self.clone();
+        Box::pin(async move { Handle::open_session(&handle, session, timeout).await })
+    }
+
+    fn status(&self) -> BoxFuture<Result<GroupStatus, Refused>> {
+        let handle = self.clone();
+        Box::pin(async move { Handle::status(&handle).await })
+    }
+
+    fn change(&self, change: Change, timeout: Duration) -> BoxFuture<Answer> {
+        let handle = self.clone();
+        // Retry while there is no quorum, which may be temporary. A concurrent change is reported to the caller.
+        let is_transient = |reason: &ChangeError| matches!(reason, ChangeError::NoQuorum { .. });
+        Box::pin(async move { handle.change_with_retry(change, timeout, is_transient).await })
+    }
+
+    fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>> {
+        let handle = self.clone();
+        Box::pin(async move { Handle::snapshot_source(&handle, timeout).await })
+    }
+}

@@ -1,0 +1,94 @@
+//! The status of a group and its members, as one node sees it.
+
+use concur_core::{Frontier, GroupId};
+use concur_peers::{Configuration, Member};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A member of a group, as one node sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MemberStatus {
+    /// The member's entry in the configuration.
+    pub member: Member,
+    /// The member's id.
+    pub node: u64,
+    /// Whether the member is currently connected. Always true for this node.
+    pub heard: bool,
+    /// The epoch that the member reported.
+    pub epoch: u64,
+    /// The number of decisions by which the member lags behind this node, if it is in the same epoch.
+    pub lag: Option<u64>,
+    /// The member's client URLs, if it has advertised them.
+    pub client_urls: Vec<String>,
+    /// The name that the member was started with, if it was added by address only and has reported one.
+    pub started_as: String,
+}
+
+impl MemberStatus {
+    /// The member's name. If the configuration has only its address, this is the name that it was started with.
+    pub fn name(&self) -> &str {
+        if self.started_as.is_empty() { &self.member.name } else { &self.started_as }
+    }
+}
+
+/// A group's status, as one node sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupStatus {
+    /// The current configuration.
+    pub configuration: Arc<Configuration>,
+    /// This node's role in the configuration: "voter", "observer", "joining", "sealed" or "removed".
+    pub seat: &'static str,
+    /// A description of this node's pending membership change, if any.
+    pub change: Option<String>,
+    /// If this node is the leader and another voter is preferred: a description of that voter and of what delays the transfer.
+    pub lead_waits: Option<String>,
+    /// The duration of the latest epoch change on this node.
+    pub passage: Option<Duration>,
+    /// All members.
+    pub members: Vec<MemberStatus>,
+    /// The member whose feed this node follows, or 0.
+    pub follows: u64,
+    /// The group.
+    pub group: GroupId,
+    /// The namespace.
+    pub namespace: String,
+    /// The strategy.
+    pub strategy: &'static str,
+    /// This node's protocol role: "leader", "follower", "candidate" or "replica".
+    pub role: &'static str,
+    /// The epoch.
+    pub epoch: u64,
+    /// The id of the leader or acting leader, or 0 if none is known.
+    pub leader: u64,
+    /// The leader's term, or the protocol's equivalent.
+    pub term: u64,
+    /// The number of applied instances.
+    pub executed: u64,
+    /// The exact applied position. A read with [`Consistency::After`] this position sees all of it, on any member.
+    pub applied: Frontier,
+    /// The number of applied instances that the engine has stored durably.
+    pub stored: u64,
+    /// The number of instances that are known but not yet applied.
+    pub behind: u64,
+    /// The number of pending commands.
+    pub pending: u64,
+    /// The store's revision; 0 if it has none.
+    pub revision: u64,
+    /// The ids of the voters.
+    pub voters: Vec<u64>,
+    /// Descriptions of current errors.
+    pub errors: Vec<String>,
+    /// This node's id.
+    pub node: u64,
+    /// The total number of proposals that failed on this node.
+    pub failed: u64,
+    /// The size of the storage on disk, or 0 if the group has no store.
+    pub storage_bytes: u64,
+    /// The part of [`GroupStatus::storage_bytes`] that is in use.
+    pub storage_used_bytes: u64,
+    /// The names of the state machine's active alarms, such as `NOSPACE`.
+    pub alarms: Vec<&'static str>,
+    /// The quantities that the state machine reports, such as `keys`. Each is exported as the metric `concur_NAME`.
+    pub gauges: BTreeMap<&'static str, u64>,
+}

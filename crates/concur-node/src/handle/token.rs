@@ -1,0 +1,136 @@
+//! Requests with a read token, which orders them after the client's earlier reads and writes on any member.
+
+use super::{Answer, GroupRequest, Handle, Refused, Reply, SessionPosition};
+use bytes::Bytes;
+use concur_core::{Freshness, HistoryMismatch, ReadToken, StateMachine};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// The lowest feature level at which members track their history number, which is needed to validate a token.
+pub(crate) const TOKEN_LEVEL: u32 = 2;
+
+/// The share of a read's timeout after which it falls back to a weaker level, if the client allows that.
+const FIRST_ATTEMPT_SHARE: f64 = 0.75;
+
+/// The options of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ReadOptions {
+    /// The read level, or `None` for the namespace's default.
+    pub level: Option<Freshness>,
+    /// Whether the member may fall back to `eventual` if it cannot serve the requested level in time.
+    pub degrade: bool,
+}
+
+/// A request that is made with a read token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TokenRequest {
+    /// Run a query in the state machine's encoding.
+    Read {
+        /// The read's consistency level.
+        level: Freshness,
+        /// The query.
+        body: Bytes,
+    },
+    /// Wait until a read at this level could be served, and return no data. Later reads on this member meet that level too.
+    Wait {
+        /// The consistency level to wait for.
+        level: Freshness,
+    },
+    /// Return immediately, with no data and a token that covers all earlier reads on this member.
+    Refresh {
+        /// Whether the client wrote.
+        is_write: bool,
+    },
+    /// Apply a command.
+    Write {
+        /// The command's position in a session, if any.
+        session: Option<SessionPosition>,
+        /// The command, in the state machine's encoding.
+        body: Bytes,
+    },
+}
+
+/// Why a request with a token was rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum TokenRefused {
+    /// An error that also applies to requests without a token.
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    /// The token is from another history, so the writes that it covers may be lost.
+    #[error(transparent)]
+    OtherHistory(#[from] HistoryMismatch),
+    /// Some member runs a release that does not support tokens.
+    #[error("read levels that use a token are available only once every member runs this release")]
+    TooEarly,
+}
+
+/// A reply and the token that covers it, or an error.
+pub type TokenResult = Result<(Reply, ReadToken), TokenRefused>;
+
+impl<M: StateMachine> Handle<M> {
+    /// Sends a request with the client's read token. The returned token also covers this reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`TokenRefused`] if the token is from another history, some member does not support tokens, or the request itself fails.
+    pub async fn with_token(&self, token: ReadToken, kind: TokenRequest, timeout: Duration) -> TokenResult {
+        let _reservation = match &kind {
+            TokenRequest::Write { body, .. } => Some(self.budget.reserve(body.len())?),
+            _ => None,
+        };
+        let deadline = Instant::now() + timeout;
+        self.request(|reply| GroupRequest::Token { token, kind, deadline, reply }).await?
+    }
+
+    /// Runs a query at the level in `options`, or else at `default`. Also returns the level that was served.
+    ///
+    /// # Errors
+    ///
+    /// The result is an error in the same cases as for [`with_token`](Self::with_token).
+    pub async fn read(
+        &self,
+        token: ReadToken,
+        options: ReadOptions,
+        default: Freshness,
+        body: Bytes,
+        timeout: Duration,
+    ) -> (Freshness, TokenResult) {
+        let read = |level, timeout| self.with_token(token.clone(), TokenRequest::Read { level, body: body.clone() }, timeout);
+        let mut level = options.level.unwrap_or(default);
+        let may_degrade = options.degrade && level != Freshness::Eventual;
+        let first_timeout = if may_degrade { timeout.mul_f64(FIRST_ATTEMPT_SHARE) } else { timeout };
+        let mut answer = read(level, first_timeout).await;
+        if options.level.is_none() && matches!(answer, Err(TokenRefused::TooEarly)) {
+            level = Freshness::Strong;
+            answer = read(level, first_timeout).await;
+        }
+        if may_degrade && matches!(answer, Err(TokenRefused::Refused(_) | TokenRefused::TooEarly)) {
+            level = Freshness::Eventual;
+            answer = read(level, timeout - first_timeout).await;
+        }
+        (level, answer)
+    }
+}
+
+/// A caller that waits for a reply and an updated token.
+pub(crate) struct TokenWaiter {
+    pub(crate) token: ReadToken,
+    pub(crate) wrote: bool,
+    pub(crate) reply: oneshot::Sender<TokenResult>,
+}
+
+impl TokenRequest {
+    /// Whether the response covers a write by the client.
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self, Self::Write { .. } | Self::Refresh { is_write: true })
+    }
+}
+
+impl TokenWaiter {
+    /// Sends the response, with the token advanced to the given [`Position`](concur_core::Position).
+    pub(crate) fn respond(self, answer: Answer, position: Option<concur_core::Position>) {
+        let Self { mut token, wrote, reply } = self;
+        position.into_iter().for_each(|position| token.record(position, wrote));
+        let _ = reply.send(answer.map(|reply| (reply, token)).map_err(TokenRefused::from));
+    }
+}

@@ -1,0 +1,223 @@
+//! Membership queries to the members of a cluster.
+
+use super::{JoinRecord, JoinedGroup};
+use crate::error::{NodeError, io};
+use crate::ids::group_id;
+use crate::peers::{MembershipReport, connect};
+use concur_core::{GroupId, Wire};
+use concur_peers::{Configuration, FEATURE_LEVEL};
+use concur_proto::concur::peer::v1::peer_client::PeerClient;
+use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Group};
+use concur_tls::Dialer;
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// How long a node keeps trying to join, and the timeout of each query.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// `concur member add` changes one namespace at a time, and `default` last. A node that only some namespaces list waits for the rest, until
+/// the list has been stable for this long (with and without `default` in it).
+const SETTLE_WITH_DEFAULT: Duration = Duration::from_secs(1);
+const SETTLE_WITHOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// How long a restarting member waits for responses.
+const RESTART_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The joining node, and the members that it queries.
+pub(crate) struct MembershipQuery<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) token: &'a str,
+    /// This node's peer address.
+    pub(crate) own_address: &'a str,
+    /// The members' peer addresses.
+    pub(crate) members: Vec<&'a str>,
+    /// Connects to the members.
+    pub(crate) dialer: &'a Dialer,
+}
+
+impl JoinRecord {
+    /// Queries the members until one accepts this node, so the operator can still run `concur member add` in the meantime. Must be called
+    /// outside a runtime.
+    pub(crate) fn request(query: &MembershipQuery<'_>) -> Result<Self, NodeError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io("cannot start a runtime"))?;
+        runtime.block_on(query.run())
+    }
+
+    /// Builds the join record from the members' replies, if they allow this node to join.
+    fn from_replies(query: &MembershipQuery<'_>, cluster: u64, replies: &[ClusterReply]) -> Result<Self, QueryError> {
+        let malformed = || QueryError::Permanent("cannot decode a member's response: upgrade that member or this node".into());
+        let groups = newest_groups(replies).ok_or_else(malformed)?;
+        let own = own_addresses(query.own_address);
+        // Match by address first, because a member that is being replaced may still have the name.
+        let members = || groups.iter().flat_map(|group| &group.configuration.members);
+        let listed = members().find(|member| own.contains(&member.peer)).or_else(|| members().find(|member| member.name == query.name));
+        let name = listed.ok_or_else(malformed)?.name.clone();
+        let is_voter = |group: &JoinedGroup| group.configuration.member_by_name(&name).is_some_and(|member| member.role.votes());
+        if groups.iter().any(is_voter) {
+            return Err(QueryError::Retryable(format!(
+                "{name} is a voter in this cluster, but this data directory is empty, so its earlier votes would be lost. Restore its data \
+                directory, or run `concur member replace {name}` to rebuild it from its peers"
+            )));
+        }
+        Ok(Self { cluster, requested_name: query.name.to_owned(), name, groups })
+    }
+
+    /// How long to wait for further namespaces to list this node.
+    fn settling_time(&self, replies: &[ClusterReply]) -> Duration {
+        let has_group = |id: &u64| self.groups.iter().any(|group| group.id.0 == *id);
+        match (has_group(&group_id("default").0), replies.iter().flat_map(|reply| &reply.other_groups).all(has_group)) {
+            (true, true) => Duration::ZERO,
+            (true, false) => SETTLE_WITH_DEFAULT,
+            (false, _) => SETTLE_WITHOUT_DEFAULT,
+        }
+    }
+}
+
+impl MembershipQuery<'_> {
+    async fn run(&self) -> Result<JoinRecord, NodeError> {
+        let deadline = Instant::now() + JOIN_TIMEOUT;
+        let mut reason = "no other members are configured: list them with --initial-cluster".to_owned();
+        let mut logged = BTreeSet::new();
+        let (mut namespaces, mut since) = (Vec::new(), Instant::now());
+        loop {
+            let (mut replies, mut errors) = self.query_all(RESPONSE_TIMEOUT).await;
+            if let Some(cluster) = replies.first().map(|reply| reply.cluster) {
+                replies.retain(|reply| reply.cluster == cluster);
+                match JoinRecord::from_replies(self, cluster, &replies) {
+                    Ok(joined) => {
+                        let listed: Vec<String> = joined.groups.iter().map(|group| group.namespace.clone()).collect();
+                        if listed != namespaces {
+                            tracing::info!(namespaces = listed.join(", "), "the cluster lists this node");
+                            (namespaces, since) = (listed, Instant::now());
+                        }
+                        if since.elapsed() >= joined.settling_time(&replies) {
+                            return Ok(joined);
+                        }
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                        continue;
+                    }
+                    Err(error) => errors.push(error),
+                }
+            }
+            for error in errors {
+                reason = match error {
+                    QueryError::Permanent(reason) => return Err(NodeError::Join { why: reason }),
+                    QueryError::Retryable(reason) => reason,
+                };
+                if logged.insert(reason.clone()) {
+                    tracing::warn!("not joined yet: {reason}");
+                }
+            }
+            if Instant::now() >= deadline {
+                return Err(NodeError::Join { why: reason });
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Queries all members concurrently, because a namespace may exist on only some of them.
+    async fn query_all(&self, time_max: Duration) -> (Vec<ClusterReply>, Vec<QueryError>) {
+        let others = self.members.iter().filter(|address| **address != self.own_address && !address.is_empty());
+        let responses = others.map(|address| async move {
+            let response =
+                tokio::time::timeout(time_max, query_peer(self.dialer, address, self.name, self.token, own_addresses(self.own_address)))
+                    .await;
+            response.unwrap_or_else(|_| Err(QueryError::Retryable(format!("{address} did not respond"))))
+        });
+        let (mut replies, mut errors) = (Vec::new(), Vec::new());
+        for response in join_all(responses).await {
+            match response {
+                Ok(reply) => replies.push(reply),
+                Err(error) => errors.push(error),
+            }
+        }
+        (replies, errors)
+    }
+
+    /// Queries once for the groups that list this member of `cluster`. `is_ours` excludes the groups of another cluster with the same
+    /// names.
+    pub(crate) fn query_groups(&self, cluster: u64, is_ours: impl Fn(&JoinedGroup) -> bool) -> Result<Vec<JoinedGroup>, NodeError> {
+        let run_query = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let (replies, _) = runtime.block_on(self.query_all(RESTART_RESPONSE_TIMEOUT));
+            // A DNS lookup may still be blocked.
+            runtime.shutdown_background();
+            Ok(replies)
+        };
+        // The caller's thread may have a runtime already.
+        let replies =
+            std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, run_query)?.join().unwrap_or(Ok(Vec::new())));
+        let mut replies = replies.map_err(io("cannot query the other members"))?;
+        replies.retain(|reply| {
+            reply.cluster == cluster && newest_groups(std::slice::from_ref(reply)).is_some_and(|groups| groups.iter().all(&is_ours))
+        });
+        Ok(newest_groups(&replies).unwrap_or_default())
+    }
+}
+
+/// Returns every group in the replies with its latest configuration, or `None` if one cannot be decoded.
+fn newest_groups(replies: &[ClusterReply]) -> Option<Vec<JoinedGroup>> {
+    let mut groups: Vec<JoinedGroup> = Vec::new();
+    for group in replies.iter().flat_map(|reply| &reply.groups) {
+        let (id, configuration) = (GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?);
+        match groups.iter_mut().find(|known| known.id == id) {
+            Some(known) if known.configuration.epoch < configuration.epoch => known.configuration = configuration,
+            Some(_) => {}
+            None => groups.push(JoinedGroup { id, namespace: group.namespace.clone(), per_key: group.per_key, configuration }),
+        }
+    }
+    Some(groups)
+}
+
+/// Queries the configurations of one node in the caller's own cluster.
+pub(crate) async fn query_configurations(
+    dialer: &Dialer,
+    address: &str,
+    name: &str,
+    token: &str,
+    own: &str,
+) -> Result<MembershipReport, String> {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(own))).await {
+        Ok(Ok(reply)) => {
+            let read = |group: &Group| Some((GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?));
+            Ok(MembershipReport { cluster: reply.cluster, configurations: reply.groups.iter().filter_map(read).collect() })
+        }
+        Ok(Err(QueryError::Permanent(reason) | QueryError::Retryable(reason))) => Err(reason),
+        Err(_) => Err("no response".into()),
+    }
+}
+
+async fn query_peer(dialer: &Dialer, address: &str, name: &str, token: &str, peers: Vec<String>) -> Result<ClusterReply, QueryError> {
+    let channel = connect(dialer, address).await.map_err(|error| QueryError::Retryable(format!("{address}: {error}")))?;
+    let request = ClusterRequest { name: name.into(), token: token.into(), peers, level: FEATURE_LEVEL };
+    match PeerClient::new(channel).cluster(request).await {
+        Ok(reply) => Ok(reply.into_inner()),
+        Err(status) if status.code() == tonic::Code::FailedPrecondition => Err(QueryError::Permanent(status.message().into())),
+        Err(status) => Err(QueryError::Retryable(status.message().into())),
+    }
+}
+
+/// The forms in which the member list may have this node's peer address: `localhost` is equivalent to 127.0.0.1.
+fn own_addresses(own: &str) -> Vec<String> {
+    let (name, loopback) = ("localhost:", "127.0.0.1:");
+    let other = if own.contains(name) { own.replace(name, loopback) } else { own.replace(loopback, name) };
+    let mut addresses = vec![own.to_owned(), other];
+    addresses.dedup();
+    addresses
+}
+
+enum QueryError {
+    Permanent(String),
+    Retryable(String),
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn localhost_and_loopback_addresses_are_equivalent() {
+        assert_eq!(super::own_addresses("127.0.0.1:1"), ["127.0.0.1:1", "localhost:1"]);
+        assert_eq!(super::own_addresses("https://localhost:1"), ["https://localhost:1", "https://127.0.0.1:1"]);
+        assert_eq!(super::own_addresses("10.0.0.1:1"), ["10.0.0.1:1"]);
+    }
+}

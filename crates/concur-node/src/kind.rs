@@ -1,0 +1,139 @@
+//! Kinds of groups. A kind supplies everything about a group that depends on its state machine, so the node is not generic.
+
+use crate::config::{GroupOptions, NodeConfig};
+use crate::driver::{Clock, GroupTasks, LocalReplica, ReplicaGroup, StartedGroup, full_state_batch};
+use crate::engine::catch_state_lost;
+use crate::error::{NodeError, io};
+use crate::group_table::GroupEntry;
+use crate::handle::{Handle, InFlightBudget};
+use crate::peers::LocalIdentity;
+use crate::random::random;
+use concur_core::{Rng, StateMachine};
+use concur_replica::{Output, RecoveredState, Replica, Settings};
+use concur_store::engine::RedbStoredState;
+use std::any::Any;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A kind of group, such as a key-value store. Both methods are called on the thread that runs the group.
+///
+/// A function from [`GroupOptions`] to a state machine is a kind without background tasks.
+pub trait Kind: Send + Sync + 'static {
+    /// The state machine that groups of this kind replicate.
+    type Machine: StateMachine;
+
+    /// Creates an empty state machine, into which the node loads the group's stored state.
+    fn create_machine(&self, group: &GroupOptions) -> Self::Machine;
+
+    /// Creates the background tasks of a group whose state is loaded, before its first request.
+    fn attach(
+        &self,
+        _context: &GroupContext,
+        _handle: &Handle<Self::Machine>,
+        _local: &mut LocalReplica<Self::Machine>,
+    ) -> Option<Attachment<Self::Machine>> {
+        None
+    }
+}
+
+impl<M: StateMachine, F: Fn(&GroupOptions) -> M + Send + Sync + 'static> Kind for F {
+    type Machine = M;
+
+    fn create_machine(&self, group: &GroupOptions) -> M {
+        self(group)
+    }
+}
+
+/// A kind's additions to one group.
+pub struct Attachment<M> {
+    /// Runs beside the replica.
+    pub tasks: Box<dyn GroupTasks<M>>,
+    /// The group's interface for frontends; see [`GroupEntry::service`].
+    pub service: Box<dyn Any + Send + Sync>,
+}
+
+/// The node-wide inputs with which every group starts.
+#[derive(Debug)]
+pub struct GroupContext {
+    /// The node's configuration.
+    pub config: NodeConfig,
+    /// When this node or its data was last known to be live before this run, by the wall clock.
+    pub last_alive_ms: u64,
+    /// The engine's file.
+    pub state_file: PathBuf,
+    pub(crate) clock: Clock,
+    pub(crate) me: LocalIdentity,
+    pub(crate) budget: Arc<InFlightBudget>,
+}
+
+/// The kinds that a node can host, by name. The first is the default, for groups that name none.
+#[derive(Clone)]
+pub struct Kinds(Vec<(&'static str, Arc<dyn AnyKind>)>);
+
+impl Kinds {
+    /// Registers the default kind.
+    pub fn new(name: &'static str, kind: impl Kind) -> Self {
+        Self(Vec::new()).with(name, kind)
+    }
+
+    /// Registers another kind. Data directories record the name, so it must not change between releases.
+    #[must_use]
+    pub fn with(mut self, name: &'static str, kind: impl Kind) -> Self {
+        self.0.push((name, Arc::new(kind)));
+        self
+    }
+
+    /// The kind of a group, with its name.
+    pub(crate) fn of(&self, group: &GroupOptions) -> Result<(&'static str, Arc<dyn AnyKind>), NodeError> {
+        self.0.iter().find(|(name, _)| group.kind.is_empty() || *name == group.kind).cloned().ok_or_else(|| {
+            let reason = format!("its kind `{}` is not one of {self:?}", group.kind);
+            io(format!("cannot start the group `{}`", group.name))(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason))
+        })
+    }
+}
+
+impl fmt::Debug for Kinds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
+    }
+}
+
+/// The startup inputs of one group. Unlike a replica, they can be sent to another thread.
+pub(crate) struct UnstartedGroup {
+    pub(crate) options: GroupOptions,
+    pub(crate) settings: Settings,
+    pub(crate) recovered: RecoveredState,
+    pub(crate) stored: RedbStoredState,
+    pub(crate) context: Arc<GroupContext>,
+}
+
+/// A [`Kind`] without the type of its state machine.
+pub(crate) trait AnyKind: Send + Sync {
+    fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError>;
+}
+
+impl<K: Kind> AnyKind for K {
+    fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError> {
+        let UnstartedGroup { options, settings, recovered, stored, context } = group;
+        let (clock, machine, rng) = (context.clock, self.create_machine(&options), Rng::new(random()));
+        let recovered_bytes = recovered.records.iter().map(|record| record.len() as u64).sum();
+        let is_new_group = recovered.state_entries.is_empty() && !settings.joined_existing;
+
+        let mut out = Output::default();
+        let start =
+            || Replica::start_from(settings, recovered, Some(Arc::new(stored)), machine, clock.now(), clock.wall_ms(), rng, &mut out);
+        let replica = catch_state_lost(start)?.map_err(|error| NodeError::Corrupt { group: options.name.clone(), error })?;
+        if is_new_group {
+            // Store the initial membership, because recovery from this node alone needs it.
+            out.write_batch.get_or_insert_with(|| full_state_batch(&replica));
+        }
+
+        let mut local = LocalReplica::new(&options, &context.me, context.config.dynamic, replica);
+        let (handle, requests) = Handle::with_budget(context.config.pending_commands_max, context.budget.clone());
+        let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attached| (attached.tasks, attached.service)).unzip();
+        let entry = Arc::new(GroupEntry::new(options.id, options.name, handle, service));
+        let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);
+        Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, out, requests)), registration })
+    }
+}

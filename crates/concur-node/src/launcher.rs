@@ -1,0 +1,115 @@
+//! `GroupLauncher` reads a group's stored state and prepares its start, at startup and while the node runs.
+
+use crate::config::{ClusterIdentity, GroupOptions, Membership};
+use crate::control::GroupError;
+use crate::driver::{GroupLaunch, LaunchGroup};
+use crate::error::NodeError;
+use crate::files;
+use crate::kind::{GroupContext, Kinds, UnstartedGroup};
+use crate::random::random_run_id;
+use bytes::Bytes;
+use concur_core::BootCount;
+use concur_peers::{Configuration, IDENTITY_LEVEL};
+use concur_replica::RecoveredState;
+use concur_store::engine::{RedbStoredState, StoredStates};
+use std::sync::Arc;
+
+pub(crate) struct GroupLauncher {
+    pub(crate) context: Arc<GroupContext>,
+    pub(crate) kinds: Kinds,
+    pub(crate) cluster_identity: ClusterIdentity,
+    pub(crate) stored_states: StoredStates,
+    /// The feature level at which the data directory was created, and at which new groups begin.
+    pub(crate) founding_level: u32,
+    /// The client-visible cluster id of new groups.
+    pub(crate) cluster_id: u64,
+}
+
+/// A group's membership, reconciled with its stored state.
+pub(crate) struct RecoveredGroup {
+    pub(crate) membership: Membership,
+    /// The cluster id of the stored configuration, if there is one.
+    pub(crate) stored_cluster_id: Option<u64>,
+    /// Whether the stored membership replaces the described one.
+    pub(crate) is_reconfigured: bool,
+    recovered: RecoveredState,
+    stored: RedbStoredState,
+}
+
+impl GroupLauncher {
+    /// Reads a group's stored configuration. `records` are the group's log records.
+    pub(crate) fn recover(&self, mut membership: Membership, records: Vec<Bytes>) -> Result<RecoveredGroup, NodeError> {
+        let config = &self.context.config;
+        if !membership.joins {
+            // A group founded by a release without feature levels keeps its level until its members raise it.
+            membership.configuration.level = self.founding_level;
+        }
+        let stored = self.stored_states.open(membership.group.id, config.value_cache_bytes)?;
+        let corrupt_error = |error| NodeError::Corrupt { group: membership.group.name.clone(), error };
+        let state_entries = concur_replica::read_replica_entries(&stored).map_err(corrupt_error)?;
+        let configuration = concur_replica::configuration_of(&state_entries).map_err(corrupt_error)?;
+        let stored_cluster_id = configuration.as_ref().map(|configuration| configuration.cluster_id);
+        let is_reconfigured = configuration.is_some_and(|configuration| self.adopt_stored(&mut membership, configuration));
+        Ok(RecoveredGroup { membership, stored_cluster_id, is_reconfigured, recovered: RecoveredState { records, state_entries }, stored })
+    }
+
+    /// Updates a described membership from the stored configuration. Returns whether the stored membership differs.
+    fn adopt_stored(&self, membership: &mut Membership, stored: Configuration) -> bool {
+        (membership.configuration.level, membership.configuration.cluster_id) = (stored.level, stored.cluster_id);
+        let is_founding = stored.is_founding(&membership.configuration);
+        let has_other_founders = self.context.config.described_once && stored.strategy == membership.configuration.strategy && !is_founding;
+        if stored.epoch.0 == 0 && !has_other_founders {
+            return false;
+        }
+        if is_founding {
+            // The description supplies the members' addresses as long as no reconfiguration did more than raise the feature level.
+            membership.configuration = stored.with_addresses_of(&membership.configuration);
+            return false;
+        }
+        // The description may differ from the stored membership, and number the members differently.
+        membership.me = stored.member_by_name(&self.cluster_identity.name).map_or_else(|| stored.non_member_id(), |member| member.id);
+        if stored.epoch.0 == 0 {
+            membership.group.quorums = stored.quorums(&membership.group.strategy);
+            membership.configuration = stored;
+        }
+        true
+    }
+
+    /// Gives a new group the node's cluster id.
+    pub(crate) fn assign_cluster_id(&self, RecoveredGroup { membership, recovered, .. }: &mut RecoveredGroup) {
+        if recovered.state_entries.is_empty() && !membership.joins {
+            membership.configuration.cluster_id = if membership.configuration.level >= IDENTITY_LEVEL { self.cluster_id } else { 0 };
+        }
+    }
+
+    /// Prepares the start of a replica. `boot` is part of its batch ids, so it must differ for every start, even on a copy of the disk.
+    pub(crate) fn prepare(&self, group: RecoveredGroup, boot: BootCount) -> Result<GroupLaunch, NodeError> {
+        let RecoveredGroup { membership, is_reconfigured, recovered, stored, .. } = group;
+        let (context, (kind_name, kind)) = (self.context.clone(), self.kinds.of(&membership.group)?);
+        // The options of a group that was joined or found in the data come from its configuration, so there is nothing to compare.
+        if !membership.is_derived || !membership.group.kind.is_empty() {
+            files::check_group(&context.config, &membership.group, kind_name, is_reconfigured || membership.is_derived)?;
+        }
+        let (id, settings) = (membership.group.id, context.config.settings(&membership, &context.me, boot));
+        let group = UnstartedGroup { options: membership.group, settings, recovered, stored: stored.clone(), context };
+        Ok(GroupLaunch { id, stored, start: Box::new(move || kind.start_group(group)) })
+    }
+}
+
+impl LaunchGroup for GroupLauncher {
+    fn launch(&self, group: &GroupOptions, records: Vec<Bytes>) -> Result<GroupLaunch, GroupError> {
+        let config = &self.context.config;
+        // The configuration describes its groups for the whole run.
+        if let Some(configured) = config.groups.iter().find(|configured| configured.id == group.id || configured.name == group.name)
+            && !configured.is_same_group(group)
+        {
+            let difference = format!("the node's configuration describes the namespace {} differently", configured.name);
+            return Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference }.into());
+        }
+        let memberships = config.memberships(std::slice::from_ref(group), &self.cluster_identity)?;
+        let membership = memberships.into_iter().find(|membership| membership.group.id == group.id && membership.group.name == group.name);
+        let mut recovered = self.recover(membership.ok_or_else(|| GroupError::NotAMember(group.name.clone()))?, records)?;
+        self.assign_cluster_id(&mut recovered);
+        Ok(self.prepare(recovered, BootCount(random_run_id()))?)
+    }
+}

@@ -1,0 +1,56 @@
+//! The node: hosts replicated groups of any kind on one log, one storage engine and one set of peer links.
+//!
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable. It knows no state machine and no
+//! client protocol.
+//!
+//! - A [`Kind`] creates the state machine and the background tasks of a group.
+//! - A [`Node`] opens a data directory and runs groups. A [`NodeControl`] starts and stops groups while it runs.
+//! - [`Groups`] is the table of running groups. Each entry has a [`Handle`](handle::Handle) for requests.
+//! - A [`Frontend`] owns a listener and serves clients through those handles.
+//! - The `monitor` module reports the metrics and the health of all groups.
+//!
+//! Without the `serve` feature, members share a process: there are no sockets, TLS or metrics.
+
+// Some items are used only by listeners and dialling, which need the `serve` feature.
+#![cfg_attr(not(feature = "serve"), allow(dead_code))]
+
+mod config;
+mod control;
+mod driver;
+mod engine;
+mod error;
+pub mod etcd_guard;
+pub mod files;
+mod frontend;
+mod group_table;
+pub mod handle;
+pub mod ids;
+pub mod join;
+mod kind;
+mod launcher;
+mod memberships;
+#[cfg(feature = "serve")]
+pub mod metrics;
+#[cfg(feature = "serve")]
+pub mod monitor;
+mod node;
+mod peers;
+pub mod random;
+mod startup;
+mod sync_observer;
+
+pub use config::{GroupOptions, NodeConfig, NodeMember};
+pub use control::{GroupError, NodeControl};
+pub use driver::{GroupTasks, LocalReplica};
+#[cfg(feature = "serve")]
+pub use error::AuthSetupError;
+pub use error::{NodeError, io};
+pub use frontend::{Frontend, FrontendContext};
+pub use group_table::{GroupEntry, Groups};
+pub use ids::{Identity, group_id};
+pub use kind::{Attachment, GroupContext, Kind, Kinds};
+pub use node::Node;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use peers::read_frames;
+pub use peers::{InProcessTransport, PeerTransport};

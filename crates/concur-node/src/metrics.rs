@@ -1,0 +1,103 @@
+//! The Prometheus metrics that every node has: of its process, disk and peer links, and of each of its groups.
+//!
+//! Each node has its own registry, so several nodes can share a process. The disk and peer metrics have the names that etcd's dashboards
+//! use. The `concur_*` metrics have namespace, strategy and region labels, and are computed from the groups' status at each scrape.
+
+mod buckets;
+mod epoch_totals;
+mod peers;
+mod process;
+mod prometheus_text;
+
+pub use epoch_totals::EpochTotals;
+pub(crate) use peers::{OutboundMetrics, PeerMetrics};
+pub(crate) use prometheus_text::from_open_metrics;
+
+use crate::handle::GroupStatus;
+use crate::sync_observer::SyncTarget;
+use buckets::DurationBuckets;
+use concur_core::GroupId;
+use process::ProcessMetrics;
+use prometheus_client::encoding::text;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::{Family, MetricConstructor};
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+type Labels = Vec<(&'static str, String)>;
+type GaugeFamily = Family<Labels, Gauge<u64, AtomicU64>>;
+
+#[derive(Debug)]
+pub(crate) struct NodeMetrics {
+    registry: Registry,
+    pub(crate) peers: PeerMetrics,
+    wal_sync_seconds: Histogram,
+    engine_sync_seconds: Histogram,
+    process: ProcessMetrics,
+    in_flight_bytes: Gauge<u64, AtomicU64>,
+    epoch_totals: Mutex<BTreeMap<GroupId, EpochTotals>>,
+}
+
+impl Default for NodeMetrics {
+    fn default() -> Self {
+        let buckets = DurationBuckets { first: 0.001 / 16.0, count: 18 };
+        let (wal_sync_seconds, engine_sync_seconds) = (buckets.new_metric(), buckets.new_metric());
+        let (mut registry, peers, process) = (Registry::default(), PeerMetrics::default(), ProcessMetrics::default());
+        let in_flight_bytes = Gauge::default();
+        registry.register("etcd_disk_wal_fsync_duration_seconds", "Latency of log syncs in seconds", wal_sync_seconds.clone());
+        registry.register("etcd_disk_backend_commit_duration_seconds", "Latency of engine commits in seconds", engine_sync_seconds.clone());
+        registry.register("concur_inflight_bytes", "Size of the commands that await a response", in_flight_bytes.clone());
+        peers.register(&mut registry);
+        process.register(&mut registry);
+        Self { registry, peers, wal_sync_seconds, engine_sync_seconds, process, in_flight_bytes, epoch_totals: Mutex::default() }
+    }
+}
+
+impl NodeMetrics {
+    pub(crate) fn observe_sync(&self, target: SyncTarget, elapsed: Duration) {
+        match target {
+            SyncTarget::Log => self.wal_sync_seconds.observe(elapsed.as_secs_f64()),
+            SyncTarget::Engine => self.engine_sync_seconds.observe(elapsed.as_secs_f64()),
+        }
+    }
+
+    /// Appends the metrics to an OpenMetrics page, and ends the page.
+    pub(crate) fn encode(&self, page: &mut String, groups: &[GroupStatus], region: &str, in_flight_bytes: usize) -> fmt::Result {
+        self.process.refresh();
+        self.in_flight_bytes.set(in_flight_bytes as u64);
+        text::encode_registry(page, &self.registry)?;
+        text::encode(page, &self.group_registry(groups, region))
+    }
+
+    /// Builds the metrics of the running groups, so that a stopped group leaves no series behind.
+    fn group_registry(&self, groups: &[GroupStatus], region: &str) -> Registry {
+        let (build_info, has_leader) = (GaugeFamily::default(), GaugeFamily::default());
+        let (decided, executed) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
+        let mut gauges: BTreeMap<&str, GaugeFamily> = BTreeMap::new();
+        let mut epoch_totals = self.epoch_totals.lock().unwrap_or_else(PoisonError::into_inner);
+        for group in groups {
+            let labels = vec![("namespace", group.namespace.clone()), ("strategy", group.strategy.into()), ("region", region.into())];
+            build_info.get_or_create(&[&labels[..], &[("version", env!("CARGO_PKG_VERSION").into())]].concat()).set(1);
+            has_leader.get_or_create(&labels).set(u64::from(group.leader != 0));
+            let totals = epoch_totals.entry(group.group).or_default().totals(group.epoch, group.executed + group.behind, group.executed);
+            decided.get_or_create(&labels).inc_by(totals.0);
+            executed.get_or_create(&labels).inc_by(totals.1);
+            for (&name, &value) in &group.gauges {
+                gauges.entry(name).or_default().get_or_create(&labels).set(value);
+            }
+        }
+        let mut registry = Registry::with_prefix("concur");
+        registry.register("build_info", "Build information", build_info);
+        registry.register("has_leader", "Whether a leader is known", has_leader);
+        registry.register("decided", "Total number of committed proposals", decided);
+        registry.register("executed", "Total number of applied proposals", executed);
+        gauges.into_iter().for_each(|(name, family)| registry.register(name, format!("The state machine's current {name}"), family));
+        registry
+    }
+}

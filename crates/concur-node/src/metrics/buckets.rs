@@ -1,0 +1,17 @@
+//! The histogram buckets for durations.
+
+use prometheus_client::metrics::family::MetricConstructor;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+/// Creates duration histograms with etcd's buckets.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DurationBuckets {
+    pub(super) first: f64,
+    pub(super) count: u16,
+}
+
+impl MetricConstructor<Histogram> for DurationBuckets {
+    fn new_metric(&self) -> Histogram {
+        Histogram::new(exponential_buckets(self.first, 2.0, self.count))
+    }
+}

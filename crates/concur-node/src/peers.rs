@@ -1,0 +1,202 @@
+//! The driver's interface to other nodes: which ones to connect to, and the messages to and from them.
+//!
+//! Nodes are identified by ids derived from their names; the driver maps these to each group's replica ids. The set of peers to dial and
+//! accept changes at run time ([`Peers::set_peers`]). [`Links`] carries the messages, over streams or within one process
+//! ([`InProcessTransport`]). Links may lose messages.
+//!
+//! Once a peer reports that a node's disk is a stale copy, the node exchanges no messages for the rest of its run, because peers that do
+//! not remember the disk would count its vote. A node whose disk is rejected for another reason continues with the peers that accept it.
+
+mod in_process;
+mod peer_info;
+#[cfg(feature = "serve")]
+mod streams;
+
+use bytes::Bytes;
+use concur_core::Health;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+pub use in_process::InProcessTransport;
+pub(crate) use peer_info::{Attributes, GroupListing, LocalIdentity, MembershipReport, Peer, PeerEvent, PeerInfo};
+use peer_info::{INBOX_MAX, PeerVerdicts, lock};
+#[cfg(feature = "serve")]
+pub(crate) use streams::connect;
+#[cfg(fuzzing)]
+pub use streams::fuzzing::read_frames;
+
+/// The transport between members.
+#[derive(Debug)]
+pub enum PeerTransport {
+    /// Network streams, accepted on these listeners.
+    #[cfg(feature = "serve")]
+    Streams(concur_http::Listeners),
+    /// Channels within this process.
+    InProcess(InProcessTransport),
+}
+
+/// The minimum interval between reports of the durable log position to peers.
+const DURABLE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A transport to peers.
+pub(crate) trait Links: Debug {
+    /// Sets the peers to dial and accept, and the groups to list on request. Returns the nodes whose links were closed. Must be called on
+    /// the runtime.
+    fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64>;
+
+    /// Queues an envelope for a peer.
+    fn send(&mut self, to: u64, urgent: bool, bytes: Bytes);
+
+    /// Queues an envelope that may be delayed briefly and coalesced with the next.
+    fn send_deferred(&mut self, to: u64, bytes: Bytes) {
+        self.send(to, false, bytes);
+    }
+
+    /// Sends the queued envelopes without blocking. Returns whether any are left for a task, which runs only when the caller yields.
+    fn flush(&mut self) -> bool;
+
+    /// Reports the durable log position to the peers.
+    fn report_durable(&mut self, log_durable: u64);
+
+    /// Requests the configurations of a node in this cluster. The response is [`PeerEvent::MembershipReport`]. Must be called on the
+    /// runtime.
+    fn query_membership(&self, address: String);
+
+    /// Closes all links.
+    fn close(&mut self);
+}
+
+/// The sending side of all links, and the single queue of incoming messages.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    me: LocalIdentity,
+    links: Box<dyn Links>,
+    inbox: mpsc::Receiver<PeerEvent>,
+    connected: BTreeSet<u64>,
+    /// The durable log position last reported to peers, and when it was reported.
+    last_report: (u64, Option<Instant>),
+    peer_verdicts: Arc<Mutex<PeerVerdicts>>,
+    /// This node's disk is a stale copy, so it no longer exchanges messages.
+    is_isolated: bool,
+}
+
+impl Peers {
+    fn new(me: LocalIdentity, links: Box<dyn Links>, inbox: mpsc::Receiver<PeerEvent>, peer_verdicts: Arc<Mutex<PeerVerdicts>>) -> Self {
+        Self { me, links, inbox, connected: BTreeSet::new(), last_report: (0, None), peer_verdicts, is_isolated: false }
+    }
+
+    /// The reason why peers reject this node's disk, if they do.
+    pub(crate) fn disk_rejection(&self) -> Option<String> {
+        let peer_verdicts = lock(&self.peer_verdicts);
+        peer_verdicts.stale_disk.as_ref().or_else(|| peer_verdicts.rejections.values().next()).cloned()
+    }
+
+    /// Whether a peer has reported that this node was removed from all its groups.
+    pub(crate) fn is_removed(&self) -> bool {
+        lock(&self.peer_verdicts).removed
+    }
+
+    /// Reports the durable log position to the peers, at most once per `DURABLE_REPORT_INTERVAL`.
+    pub(crate) fn report_durable(&mut self, log_durable: u64) {
+        let (reported, reported_at) = self.last_report;
+        if log_durable > reported && reported_at.is_none_or(|reported_at| reported_at.elapsed() >= DURABLE_REPORT_INTERVAL) {
+            self.last_report = (log_durable, Some(Instant::now()));
+            self.links.report_durable(log_durable);
+        }
+    }
+
+    pub(crate) fn me(&self) -> &LocalIdentity {
+        &self.me
+    }
+
+    /// The cluster that this node belongs to.
+    pub(crate) fn cluster(&self) -> u64 {
+        self.me.cluster
+    }
+
+    /// Sets the peers to connect to; see [`Links::set_peers`].
+    pub(crate) fn set_peers(&mut self, peers: Vec<Peer>, groups: Vec<GroupListing>) {
+        if lock(&self.peer_verdicts).must_isolate() {
+            return;
+        }
+        let others = peers.into_iter().filter(|peer| peer.node != self.me.node);
+        let by_node: BTreeMap<u64, Peer> = others.map(|peer| (peer.node, peer)).collect();
+        self.connected.retain(|node| by_node.contains_key(node));
+        for closed in self.links.set_peers(by_node, groups) {
+            self.connected.remove(&closed);
+        }
+    }
+
+    /// See [`Links::query_membership`].
+    pub(crate) fn query_membership(&self, address: String) {
+        self.links.query_membership(address);
+    }
+
+    /// See [`Links::send`].
+    pub(crate) fn send(&mut self, to: u64, urgent: bool, bytes: Bytes) {
+        self.links.send(to, urgent, bytes);
+    }
+
+    /// See [`Links::send_deferred`].
+    pub(crate) fn send_deferred(&mut self, to: u64, bytes: Bytes) {
+        self.links.send_deferred(to, bytes);
+    }
+
+    /// See [`Links::flush`].
+    pub(crate) fn flush(&mut self) -> bool {
+        self.links.flush()
+    }
+
+    /// Closes all links once a peer has reported that this node's disk is a stale copy. Returns true only on the call that closes them.
+    pub(crate) fn isolate_if_stale(&mut self) -> bool {
+        let is_new = !self.is_isolated && lock(&self.peer_verdicts).must_isolate();
+        if is_new {
+            self.is_isolated = true;
+            self.links.close();
+            self.connected.clear();
+        }
+        is_new
+    }
+
+    /// Appends the received messages to `into`, without blocking.
+    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>, into: &mut Vec<PeerEvent>) -> bool {
+        let before = into.len();
+        let _ = self.inbox.poll_recv_many(cx, into, INBOX_MAX);
+        for event in &into[before..] {
+            match event {
+                PeerEvent::Health(id, Health::Up) => self.connected.insert(*id),
+                PeerEvent::Health(id, Health::Down) => self.connected.remove(id),
+                _ => true,
+            };
+        }
+        into.len() > before
+    }
+
+    /// The connected peers.
+    pub(crate) fn connected(&self) -> &BTreeSet<u64> {
+        &self.connected
+    }
+}
+
+impl Drop for Peers {
+    fn drop(&mut self) {
+        self.links.close();
+    }
+}
+
+/// Limits for peer listeners, which have few connections with high throughput.
+#[cfg(feature = "serve")]
+pub(crate) fn listener_limits() -> concur_http::ServeLimits {
+    concur_http::ServeLimits {
+        connections_max: 256,
+        stream_window_bytes: 16 << 20,
+        connection_window_bytes: 32 << 20,
+        frame_bytes_max: 1 << 20,
+        ping_apart_min: Duration::ZERO,
+        drain_time_max: Duration::ZERO,
+        ..concur_http::ServeLimits::default()
+    }
+}

@@ -1,0 +1,170 @@
+//! Network streams to and from the other nodes.
+//!
+//! Each node dials every other node and sends on the stream that it dialled; it receives on the streams that the others dialled. A stream
+//! starts with a hello from each side, which identifies the cluster, the node, its disk and its run. A node rejects another cluster, a
+//! hello addressed to another node, and a voter whose disk was replaced and has therefore lost its promises. A learner may use any disk. A
+//! stale copy of a disk is always rejected: [`DiskRecord`](concur_peers::DiskRecord) detects it from the node's record of each peer
+//! (`disk_history`), and both sides of a stream check.
+//!
+//! Clusters with the same names have the same link ids, so a caller must also prove that it is the listed member (`handshake`). A node that
+//! cannot be dialled opens the stream for the other direction as well (`reverse_connections`).
+//!
+//! A stream consists of frames on the raw connection (`framing`), which the driver writes directly. If the other side rejects the preface,
+//! as an older release or an HTTP proxy does, the node redials and opens a gRPC stream. Each connection negotiates this separately.
+//!
+//! Links may lose messages. Streams drop messages to an unreachable peer, and drop the oldest bulk message when the bulk queue is full.
+//! Urgent messages (elections, heartbeats) have their own queue, which is sent first. When the socket becomes writable, the queued
+//! envelopes are sent as one message.
+//!
+//! A peer whose address starts with `https://` is dialled over TLS; its listener decides whether to request client certificates. The hello
+//! is checked in the same way with or without TLS.
+//!
+//! Messages from a peer with an emulated round-trip time are delayed by half of it (`emulated_latency`).
+//!
+//! A reset or refused connection is reported immediately, as a hint that the peer's process has exited.
+
+mod acceptor;
+mod attributes;
+mod dial_task;
+mod disk_history;
+mod emulated_latency;
+mod framing;
+#[cfg(fuzzing)]
+pub(crate) mod fuzzing;
+mod handshake;
+mod outbox;
+mod reverse_connections;
+
+pub(crate) use acceptor::Acceptor;
+pub(crate) use dial_task::connect;
+
+use super::peer_info::{GroupListing, INBOX_MAX, LocalIdentity, Peer, PeerEvent, PeerVerdicts, lock};
+use super::{Links, Peers};
+use crate::config::NodeConfig;
+use crate::metrics::PeerMetrics;
+use acceptor::InboundHandler;
+use attributes::AttributeStore;
+use bytes::Bytes;
+use concur_tls::Dialer;
+use dial_task::DialTask;
+use disk_history::DiskHistory;
+use handshake::{PeerDirectory, SharedPeerState};
+use outbox::Outbox;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// How often the node persists the log positions that peers report.
+const PERSIST_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The streams that this node dials.
+#[derive(Debug)]
+struct Streams {
+    shared: SharedPeerState,
+    inbound: InboundHandler,
+    dialer: Dialer,
+    outboxes: BTreeMap<u64, (Peer, Arc<Outbox>)>,
+    /// The durable log position last reported to peers.
+    reported_durable: u64,
+}
+
+impl Peers {
+    /// Creates the dialling side and the acceptor. Must be called on a runtime.
+    pub(crate) fn streams(me: LocalIdentity, data_dir: &Path, options: &NodeConfig, metrics: PeerMetrics) -> (Self, Acceptor) {
+        let (dialer, distances) = (options.dialer.clone(), Arc::new(options.distances.clone()));
+        let (sender, inbox) = mpsc::channel(INBOX_MAX);
+        let (disk_history, peer_verdicts) = (Arc::new(DiskHistory::read(data_dir)), Arc::<Mutex<PeerVerdicts>>::default());
+        let attributes = Arc::new(AttributeStore::read(data_dir));
+        attributes.all().into_iter().for_each(|(node, known)| drop(sender.try_send(PeerEvent::Attributes(node, known))));
+        let shared = SharedPeerState {
+            me: me.clone(),
+            directory: Arc::default(),
+            attributes,
+            verified_runs: Arc::default(),
+            reverse: Arc::default(),
+            disk_history,
+            peer_verdicts: peer_verdicts.clone(),
+            inbox: sender,
+            metrics,
+            distances,
+        };
+        tokio::spawn(persist_peer_state(shared.clone()));
+        let inbound = InboundHandler::new(shared.clone());
+        let acceptor = Acceptor::new(inbound.clone());
+        let streams = Streams { shared, inbound, dialer, outboxes: BTreeMap::new(), reported_durable: 0 };
+        (Self::new(me, Box::new(streams), inbox, peer_verdicts), acceptor)
+    }
+}
+
+impl Links for Streams {
+    fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64> {
+        let mut closed = Vec::new();
+        self.outboxes.retain(|node, (dialled, outbox)| {
+            let keep = peers.get(node).is_some_and(|peer| peer.address == dialled.address);
+            if !keep {
+                outbox.close();
+                closed.push(*node);
+            }
+            keep
+        });
+        for (&node, peer) in peers.iter().filter(|(_, peer)| !peer.address.is_empty()) {
+            self.outboxes.entry(node).or_insert_with(|| {
+                let outbox = Arc::new(Outbox::default());
+                outbox.report_durable(self.reported_durable);
+                let task = DialTask { shared: self.shared.clone(), inbound: self.inbound.clone(), dialer: self.dialer.clone() };
+                tokio::spawn(task.run(peer.clone(), outbox.clone()));
+                (peer.clone(), outbox)
+            });
+        }
+        lock(&self.shared.peer_verdicts).rejections.retain(|node, _| peers.contains_key(node));
+        *lock(&self.shared.directory) = PeerDirectory { peers, groups };
+        closed
+    }
+
+    fn send(&mut self, to: u64, urgent: bool, bytes: Bytes) {
+        if let Some((_, outbox)) = self.outboxes.get(&to) {
+            outbox.push(urgent, bytes);
+        }
+    }
+
+    fn send_deferred(&mut self, to: u64, bytes: Bytes) {
+        if let Some((_, outbox)) = self.outboxes.get(&to) {
+            outbox.push_deferred(bytes);
+        }
+    }
+
+    fn flush(&mut self) -> bool {
+        self.outboxes.values().fold(false, |left, (_, outbox)| outbox.flush() | left)
+    }
+
+    fn report_durable(&mut self, log_durable: u64) {
+        self.reported_durable = log_durable;
+        self.outboxes.values().for_each(|(_, outbox)| outbox.report_durable(log_durable));
+    }
+
+    fn query_membership(&self, address: String) {
+        let (dialer, sender) = (self.dialer.clone(), self.shared.inbox.clone());
+        let LocalIdentity { name, token, peer, .. } = self.shared.me.clone();
+        tokio::spawn(async move {
+            match crate::join::query_configurations(&dialer, &address, &name, &token, &peer).await {
+                Ok(report) => drop(sender.send(PeerEvent::MembershipReport(report)).await),
+                Err(reason) => tracing::info!(address, "an unknown node connected, and the query for its membership failed: {reason}"),
+            }
+        });
+    }
+
+    fn close(&mut self) {
+        std::mem::take(&mut self.outboxes).into_values().for_each(|(_, outbox)| outbox.close());
+    }
+}
+
+/// Periodically persists the peers' durable log positions.
+async fn persist_peer_state(shared: SharedPeerState) {
+    while !shared.inbox.is_closed() {
+        shared.disk_history.persist().await;
+        shared.attributes.persist().await;
+        tokio::time::sleep(PERSIST_INTERVAL).await;
+    }
+}

@@ -1,0 +1,333 @@
+//! The acceptor admits the peers that dial this node, and reads their framed connections and gRPC streams.
+
+use super::emulated_latency::DeliveryPath;
+use super::framing::{self, PING_INTERVAL, Reader, Tag, Writer};
+use super::handshake::{HelloRejection, MESSAGE_BYTES_MAX, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
+use super::reverse_connections::IncomingGuard;
+use crate::peers::peer_info::{GroupListing, INBOX_MAX, PeerEvent, PeerInfo, lock};
+use bytes::{Buf, Bytes};
+use concur_core::Wire;
+use concur_http::{ConnectionInterceptor, ResponseFuture};
+use concur_proto::concur::peer::v1::peer_server::{Peer as PeerService, PeerServer};
+use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Frames, Group, Hello, PingReply, PingRequest};
+use concur_tls::Stream;
+use http::Request;
+use hyper::body::Incoming;
+use prometheus_client::metrics::counter::Counter;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Response, Status, Streaming};
+use tower_service::Service;
+
+/// How long a caller may take to send its hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// The node closes a framed connection that has been idle for this many ping intervals.
+const SILENT_INTERVALS_MAX: u32 = 8;
+/// An envelope of this size is passed to the driver before the next is read, so that a snapshot's sender gets each chunk acknowledged and
+/// keeps the socket full.
+const LARGE_ENVELOPE_BYTES: usize = 512 << 10;
+/// The maximum number of callers whose last rejection the node remembers.
+const LOGGED_REJECTIONS_MAX: usize = 64;
+
+/// Serves the peers' listener.
+#[derive(Clone)]
+pub(crate) struct Acceptor {
+    server: PeerServer<InboundHandler>,
+    inbound: InboundHandler,
+}
+
+impl Acceptor {
+    pub(super) fn new(inbound: InboundHandler) -> Self {
+        Self { server: PeerServer::new(inbound.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), inbound }
+    }
+
+    /// Serves the framed connections of a listener, and leaves the others to HTTP.
+    pub(crate) fn divert(&self) -> ConnectionInterceptor {
+        let inbound = self.inbound.clone();
+        ConnectionInterceptor::new(move |mut stream| {
+            let inbound = inbound.clone();
+            Box::pin(async move {
+                if !timeout(HELLO_TIMEOUT, framing::starts_with_preface(&mut stream)).await.ok()?.ok()? {
+                    return Some(stream);
+                }
+                if let Err(error) = inbound.serve_framed(stream).await {
+                    tracing::debug!(%error, "a peer connection closed");
+                }
+                None
+            })
+        })
+    }
+}
+
+impl Service<Request<Incoming>> for Acceptor {
+    type Response = http::Response<tonic::body::Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        self.server.call(request)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct InboundHandler {
+    shared: SharedPeerState,
+    /// The sequence number of each caller's newest stream. Older streams are no longer read.
+    newest_streams: Arc<Mutex<BTreeMap<u64, u64>>>,
+    /// The reason for each caller's last rejection. Callers retry continually, and each reason is logged only once.
+    last_rejections: Arc<Mutex<BTreeMap<u64, String>>>,
+}
+
+/// The stream of an admitted peer.
+struct InboundStream {
+    node: u64,
+    stream: u64,
+    path: DeliveryPath,
+    received: Counter,
+    _guard: IncomingGuard,
+}
+
+impl InboundHandler {
+    pub(super) fn new(shared: SharedPeerState) -> Self {
+        Self { shared, newest_streams: Arc::default(), last_rejections: Arc::default() }
+    }
+
+    async fn serve_framed(&self, stream: Stream) -> io::Result<()> {
+        let (mut reader, mut writer) = timeout(HELLO_TIMEOUT, framing::open(stream, None)).await??;
+        let (Tag::HELLO, body) = timeout(HELLO_TIMEOUT, reader.next()).await?? else {
+            return Err(io::Error::other("a stream must start with a hello"));
+        };
+        let hello = Hello::decode(body)?;
+        if let Err(HelloRejection { kind, reason }) = self.handle_hello(&hello).await {
+            return send_frame(&mut writer, Tag::REJECTION, format!("{}\n{reason}", kind.code()).into()).await;
+        }
+        let from = (!hello.reverse).then(|| self.register(hello.node));
+        send_frame(&mut writer, Tag::HELLO, self.shared.hello(hello.node).encode_to_vec().into()).await?;
+        match from {
+            Some(from) => self.read_framed(&from, reader, writer).await,
+            None => {
+                self.shared.reverse.offer(hello.node, (reader, writer));
+                Ok(())
+            }
+        }
+    }
+
+    /// Receives on a reverse connection that this node has dialled.
+    pub(super) async fn receive(&self, node: u64, reader: Reader, writer: Writer) -> io::Result<()> {
+        self.read_framed(&self.register(node), reader, writer).await
+    }
+
+    /// Admits or rejects a caller, and notifies the driver.
+    async fn handle_hello(&self, hello: &Hello) -> Result<(), HelloRejection> {
+        let peer_info = self.admit(hello).await.inspect_err(|rejection| {
+            if self.is_unknown_peer(hello) {
+                let _ = self.shared.inbox.try_send(PeerEvent::UnknownPeer(hello.peer.clone()));
+            }
+            self.log_rejection(hello, &rejection.reason);
+        })?;
+        let sent = self.shared.inbox.send(PeerEvent::Hello(hello.node, peer_info)).await;
+        sent.map_err(|_| HelloRejection { kind: RejectionKind::General, reason: "the node is stopping".into() })
+    }
+
+    /// Registers a new stream as the only one to be read from a peer.
+    fn register(&self, node: u64) -> InboundStream {
+        let stream = *lock(&self.newest_streams).entry(node).and_modify(|stream| *stream += 1).or_default();
+        let shared = &self.shared;
+        let path = DeliveryPath::new(shared.inbox.clone(), shared.emulated_round_trip(node));
+        InboundStream { node, stream, path, received: shared.metrics.received_bytes(node), _guard: shared.reverse.count_incoming(node) }
+    }
+
+    async fn admit(&self, hello: &Hello) -> Result<PeerInfo, HelloRejection> {
+        if let Some(reason) = &lock(&self.shared.peer_verdicts).stale_disk {
+            return Err(HelloRejection { kind: RejectionKind::General, reason: format!("this node has isolated itself: {reason}") });
+        }
+        let peer_info = self.shared.admit(hello, Side::Caller).await?;
+        lock(&self.last_rejections).remove(&hello.node);
+        Ok(peer_info)
+    }
+
+    /// Logs a rejection, unless the caller's last one had the same reason.
+    fn log_rejection(&self, hello: &Hello, reason: &String) {
+        let mut rejections = lock(&self.last_rejections);
+        if rejections.get(&hello.node) != Some(reason) {
+            let peer = lock(&self.shared.directory).peers.get(&hello.node).map(|peer| peer.name.clone());
+            tracing::warn!(peer, address = super::handshake::stated_address(hello), "rejected a peer: {reason}");
+            if rejections.len() >= LOGGED_REJECTIONS_MAX {
+                rejections.clear();
+            }
+            rejections.insert(hello.node, reason.clone());
+        }
+    }
+
+    /// Whether the caller belongs to this cluster but is in no known configuration. It may have joined while this node was down.
+    fn is_unknown_peer(&self, hello: &Hello) -> bool {
+        let directory = lock(&self.shared.directory);
+        let is_same_cluster = hello.cluster == self.shared.me.cluster && hello.to == self.shared.me.node;
+        is_same_cluster && !hello.peer.is_empty() && hello.peer.len() <= 256 && !directory.peers.contains_key(&hello.node)
+    }
+
+    /// The groups that list the caller, by name or by peer address.
+    fn groups_of(&self, request: &ClusterRequest) -> Vec<Group> {
+        let directory = lock(&self.shared.directory);
+        let lists_caller = |listed: &&GroupListing| {
+            let members = &listed.configuration.members;
+            members.iter().any(|member| member.name == request.name || request.peers.contains(&member.peer))
+        };
+        let group = |listed: &GroupListing| Group {
+            id: listed.id.0,
+            namespace: listed.namespace.clone(),
+            per_key: listed.per_key,
+            configuration: listed.configuration.to_bytes(),
+        };
+        directory.groups.iter().filter(lists_caller).map(group).collect()
+    }
+
+    /// The feature level that a member of these groups must support.
+    fn required_level(&self, groups: &[Group]) -> u32 {
+        let directory = lock(&self.shared.directory);
+        let matching = directory.groups.iter().filter(|listed| groups.iter().any(|group| group.id == listed.id.0));
+        matching.map(|listed| listed.configuration.level).max().unwrap_or(0)
+    }
+
+    fn is_newest(&self, id: u64, stream: u64) -> bool {
+        lock(&self.newest_streams).get(&id) == Some(&stream) && !lock(&self.shared.peer_verdicts).must_isolate()
+    }
+
+    /// Passes the envelopes of each read to the driver as one batch, and responds to pings.
+    async fn read_framed(&self, from: &InboundStream, mut reader: Reader, mut writer: Writer) -> io::Result<()> {
+        reader.body_bytes_max = MESSAGE_BYTES_MAX;
+        let mut intervals = tokio::time::interval(PING_INTERVAL);
+        intervals.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut silent_intervals = 0;
+        while silent_intervals <= SILENT_INTERVALS_MAX {
+            let (mut envelopes, mut log_durable) = (Vec::new(), 0);
+            while let Some((tag, mut body)) = reader.take()? {
+                match tag {
+                    Tag::ENVELOPE => envelopes.push(body),
+                    Tag::DURABLE => log_durable = body.try_get_u64_le()?,
+                    Tag::PING => send_frame(&mut writer, Tag::PONG, body).await?,
+                    _ => {}
+                }
+            }
+            let is_large = envelopes.iter().any(|envelope| envelope.len() >= LARGE_ENVELOPE_BYTES);
+            if !self.deliver(from, envelopes, log_durable).await {
+                return Ok(());
+            }
+            if is_large {
+                tokio::task::yield_now().await;
+            }
+            tokio::select! {
+                biased;
+                _ = intervals.tick() => {
+                    if silent_intervals == 0 {
+                        send_frame(&mut writer, Tag::RECEIVING, Bytes::new()).await?;
+                    }
+                    silent_intervals += 1;
+                }
+                filled = reader.fill() => {
+                    filled?;
+                    silent_intervals = 0;
+                }
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
+    async fn read_grpc(self, from: InboundStream, mut frames: Streaming<Frames>, _open: mpsc::Sender<Result<Frames, Status>>) {
+        while let Ok(Some(message)) = frames.message().await {
+            if !self.deliver(&from, message.frames, message.log_durable).await {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the node still reads this stream.
+    async fn deliver(&self, from: &InboundStream, envelopes: Vec<Bytes>, log_durable: u64) -> bool {
+        if !self.is_newest(from.node, from.stream) {
+            return false;
+        }
+        if log_durable > 0 {
+            self.shared.disk_history.record_durable(from.node, log_durable);
+        }
+        from.received.inc_by(envelopes.iter().map(|envelope| envelope.len() as u64).sum());
+        envelopes.is_empty() || from.path.send(PeerEvent::Frames(from.node, envelopes)).await
+    }
+}
+
+/// Sends a frame to the caller. A caller that stops reading is disconnected.
+async fn send_frame(writer: &mut Writer, tag: Tag, body: Bytes) -> io::Result<()> {
+    timeout(HELLO_TIMEOUT, writer.send(tag, body)).await?
+}
+
+fn rejection_status(HelloRejection { kind, reason }: HelloRejection) -> Status {
+    let mut metadata = MetadataMap::new();
+    if kind != RejectionKind::General
+        && let Ok(code) = kind.code().parse()
+    {
+        metadata.insert(REJECTION_METADATA_KEY, code);
+    }
+    Status::with_metadata(Code::FailedPrecondition, reason, metadata)
+}
+
+#[tonic::async_trait]
+impl PeerService for InboundHandler {
+    type StreamStream = ReceiverStream<Result<Frames, Status>>;
+
+    async fn stream(&self, request: tonic::Request<Streaming<Frames>>) -> Result<Response<Self::StreamStream>, Status> {
+        let mut frames = request.into_inner();
+        let first = timeout(HELLO_TIMEOUT, frames.message()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for a hello"))??;
+        let hello = first.and_then(|first| first.hello).ok_or_else(|| Status::invalid_argument("a stream must start with a hello"))?;
+        self.handle_hello(&hello).await.map_err(rejection_status)?;
+        let from = self.register(hello.node);
+        let (open, responses) = mpsc::channel(INBOX_MAX);
+        let response = Frames { hello: Some(self.shared.hello(hello.node)), ..Frames::default() };
+        open.try_send(Ok(response)).map_err(|_| Status::internal("cannot queue the hello"))?;
+        tokio::spawn(self.clone().read_grpc(from, frames, open));
+        Ok(Response::new(ReceiverStream::new(responses)))
+    }
+
+    async fn ping(&self, _: tonic::Request<PingRequest>) -> Result<Response<PingReply>, Status> {
+        Ok(Response::new(PingReply {}))
+    }
+
+    async fn cluster(&self, request: tonic::Request<ClusterRequest>) -> Result<Response<ClusterReply>, Status> {
+        let request = request.into_inner();
+        // As in etcd, the token matters only for founding a cluster: a node that was added by its address does not need it.
+        let is_listed = |listed: &GroupListing| listed.configuration.members.iter().any(|member| request.peers.contains(&member.peer));
+        if request.token != self.shared.me.token && !lock(&self.shared.directory).groups.iter().any(is_listed) {
+            return Err(Status::failed_precondition("this cluster has a different token: correct --initial-cluster-token"));
+        }
+        let groups = self.groups_of(&request);
+        if groups.is_empty() {
+            return Err(Status::not_found(format!(
+                "this cluster has no member named {0}: run `concur member add {0} PEER-URL`",
+                request.name
+            )));
+        }
+        let required_level = self.required_level(&groups);
+        if request.level < required_level {
+            return Err(Status::failed_precondition(format!(
+                "this cluster uses feature level {required_level}, but {} supports only level {}: upgrade concur on that node",
+                request.name, request.level
+            )));
+        }
+        let mut other_groups: Vec<u64> = lock(&self.shared.directory).groups.iter().map(|listed| listed.id.0).collect();
+        other_groups.retain(|id| groups.iter().all(|group| group.id != *id));
+        Ok(Response::new(ClusterReply { cluster: self.shared.me.cluster, groups, other_groups }))
+    }
+}

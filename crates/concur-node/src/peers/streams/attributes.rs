@@ -1,0 +1,88 @@
+//! The names and client URLs of the other members. They are stored in the file `members`, so that member lists still show them for a member
+//! that is down.
+//!
+//! A member's own hello is authoritative. Hellos also relay the attributes of other members, which fills gaps.
+
+use crate::peers::peer_info::{Attributes, lock};
+use bytes::Bytes;
+use concur_core::Wire;
+use concur_proto::concur::peer::v1::MemberAttributes;
+use concur_store::dir::{read_checksummed, write_checksummed};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+/// Beyond this many entries, those of former members are dropped.
+const ENTRIES_MAX: usize = 256;
+const URLS_MAX: usize = 16;
+const TEXT_BYTES_MAX: usize = 256;
+
+type ByNode = BTreeMap<u64, Attributes>;
+
+#[derive(Debug)]
+pub(crate) struct AttributeStore {
+    path: PathBuf,
+    known: Mutex<ByNode>,
+    /// The file's contents; locked while it is written.
+    written: Mutex<ByNode>,
+}
+
+impl AttributeStore {
+    /// Reads the file. A corrupt file is treated as empty, because peers resend their attributes.
+    pub(super) fn read(directory: &Path) -> Self {
+        let path = directory.join("members");
+        let entries =
+            read_checksummed(&path).ok().flatten().and_then(|bytes| Vec::<(u64, Attributes)>::from_bytes(&Bytes::from(bytes)).ok());
+        let known: ByNode = entries.into_iter().flatten().collect();
+        Self { path, written: Mutex::new(known.clone()), known: Mutex::new(known) }
+    }
+
+    pub(super) fn all(&self) -> ByNode {
+        lock(&self.known).clone()
+    }
+
+    pub(super) fn get(&self, node: u64) -> Option<Attributes> {
+        lock(&self.known).get(&node).cloned()
+    }
+
+    pub(super) fn insert(&self, node: u64, attributes: Attributes, is_member: impl Fn(u64) -> bool) {
+        let mut known = lock(&self.known);
+        if known.len() >= ENTRIES_MAX {
+            known.retain(|&node, _| is_member(node));
+        }
+        known.insert(node, attributes);
+    }
+
+    /// Persists the changes. After a failure the next call tries again.
+    pub(super) async fn persist(self: &Arc<Self>) {
+        if lock(&self.known).eq(&self.written.try_lock().map(|written| written.clone()).unwrap_or_default()) {
+            return;
+        }
+        let store = self.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.write()).await {
+            tracing::warn!(file = %self.path.display(), "cannot store the members' names and client URLs: {error}");
+        }
+    }
+
+    fn write(&self) -> std::io::Result<()> {
+        let mut written = lock(&self.written);
+        let known = self.all();
+        write_checksummed(&self.path, &known.clone().into_iter().collect::<Vec<_>>().to_bytes())?;
+        *written = known;
+        Ok(())
+    }
+}
+
+/// Limits attributes to what a member list can safely show: a few short strings without control characters.
+pub(super) fn sanitize(name: &str, client_urls: &[String], uids: impl Iterator<Item = u64>) -> Attributes {
+    let is_printable = |text: &str| text.len() <= TEXT_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
+    Attributes {
+        name: if is_printable(name) { name.to_owned() } else { String::new() },
+        client_urls: client_urls.iter().take(URLS_MAX).filter(|url| is_printable(url)).cloned().collect(),
+        uids: uids.take(ENTRIES_MAX).collect(),
+    }
+}
+
+pub(super) fn to_message((node, Attributes { name, client_urls, uids }): (u64, Attributes)) -> MemberAttributes {
+    MemberAttributes { node, name, client_urls, uids }
+}

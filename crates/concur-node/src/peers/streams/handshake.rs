@@ -1,0 +1,366 @@
+//! The peer handshake: the hello that opens a stream, the checks that admit a peer, and the state shared by the dialling and accepting
+//! sides.
+
+use super::attributes::{self, AttributeStore};
+use super::disk_history::DiskHistory;
+use super::reverse_connections::ReverseConnections;
+use crate::ids::member_id;
+use crate::metrics::PeerMetrics;
+use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
+use concur_peers::{DiskRecord, DiskReport};
+use concur_proto::concur::peer::v1::{Hello, Membership};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Version of the frames' encoding.
+pub(super) const FRAMES_VERSION: u32 = 1;
+/// The maximum size of a stream message: the largest batch plus its overhead.
+pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 20;
+/// The gRPC metadata key that carries the code of a rejection.
+pub(super) const REJECTION_METADATA_KEY: &str = "concur-refused";
+
+/// The peers that this node accepts, and the groups that it reports to joining nodes.
+#[derive(Debug, Default)]
+pub(crate) struct PeerDirectory {
+    pub(crate) peers: BTreeMap<u64, Peer>,
+    pub(crate) groups: Vec<GroupListing>,
+}
+
+/// The state shared by the accepting and dialling tasks.
+#[derive(Debug, Clone)]
+pub(crate) struct SharedPeerState {
+    pub(crate) me: LocalIdentity,
+    pub(crate) directory: Arc<Mutex<PeerDirectory>>,
+    pub(crate) disk_history: Arc<DiskHistory>,
+    pub(crate) attributes: Arc<AttributeStore>,
+    pub(crate) reverse: Arc<ReverseConnections>,
+    /// For each peer, the run of the process that responded at its listed address.
+    pub(crate) verified_runs: Arc<Mutex<BTreeMap<u64, u64>>>,
+    pub(crate) peer_verdicts: Arc<Mutex<PeerVerdicts>>,
+    pub(crate) inbox: mpsc::Sender<PeerEvent>,
+    pub(crate) metrics: PeerMetrics,
+    /// Emulated round-trip times to members, by name.
+    pub(crate) distances: Arc<BTreeMap<String, Duration>>,
+}
+
+impl PeerDirectory {
+    fn cluster_id(&self) -> u64 {
+        self.groups.first().map_or(0, |group| group.configuration.cluster_id)
+    }
+
+    /// Rejects a node whose memberships have all ended. A node that has just been removed may still connect to finish its shutdown.
+    ///
+    /// One ended membership is enough if a forced recovery ended it, because the caller would continue that group's old history.
+    fn check_removed(&self, me: &LocalIdentity, hello: &Hello, seen: &DiskRecord) -> Result<(), HelloRejection> {
+        let is_caller = |name: &str| member_id(me.cluster, name) == hello.node;
+        let has_ended = |membership: &Membership| {
+            let group = self.groups.iter().find(|group| group.id.0 == membership.group);
+            group.is_some_and(|group| group.configuration.removed.iter().any(|(name, uid)| *uid == membership.uid && is_caller(name)))
+        };
+        let is_listed = self.groups.iter().flat_map(|group| &group.configuration.members).any(|member| is_caller(&member.name));
+        let is_leaving = self.peers.contains_key(&hello.node) && !is_listed;
+        let is_ours = hello.cluster == me.cluster && hello.to == me.node && hello.cluster_id == self.cluster_id();
+        // Without a stored cluster id, only the disk proves that the caller is not a member of another cluster with the same name.
+        let is_ours = is_ours && (hello.cluster_id != 0 || hello.incarnation == seen.incarnation);
+        let is_superseded = |membership: &Membership| {
+            has_ended(membership)
+                && self.groups.iter().any(|group| group.id.0 == membership.group && group.configuration.history.0 > membership.history)
+        };
+        let has_left_all = !is_leaving && !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended);
+        if !is_ours || !(has_left_all || hello.memberships.iter().any(is_superseded)) {
+            return Ok(());
+        }
+        let reason = "the member has been permanently removed from the cluster: to add it again, delete its data directory first";
+        Err(HelloRejection { kind: RejectionKind::Removed, reason: reason.into() })
+    }
+
+    /// Whether these attributes belong to the current member on that node.
+    fn is_current(&self, node: u64, attributes: &Attributes) -> bool {
+        let Some(peer) = self.peers.get(&node) else { return false };
+        self.groups.iter().filter_map(|group| group.configuration.member_by_name(&peer.name)).any(|member| attributes.belongs_to(member))
+    }
+
+    /// Rejects a peer that does not support its groups' feature level, because it would misinterpret their data.
+    fn check_level(&self, hello: &Hello) -> Result<(), HelloRejection> {
+        let Some(peer) = self.peers.get(&hello.node) else { return Ok(()) };
+        let peer_groups = self.groups.iter().filter(|group| group.configuration.member_by_name(&peer.name).is_some());
+        let required_level = peer_groups.map(|group| group.configuration.level).max().unwrap_or(0);
+        if hello.level >= required_level {
+            return Ok(());
+        }
+        let reason = format!(
+            "{} supports only feature level {}, but its group uses level {required_level}: upgrade concur on that node",
+            peer.name, hello.level
+        );
+        Err(HelloRejection { kind: RejectionKind::General, reason })
+    }
+}
+
+impl SharedPeerState {
+    /// The emulated round-trip time to a peer.
+    pub(super) fn emulated_round_trip(&self, node: u64) -> Duration {
+        let directory = lock(&self.directory);
+        let name = directory.peers.get(&node).map(|peer| &peer.name);
+        name.and_then(|name| self.distances.get(name)).copied().unwrap_or_default()
+    }
+
+    /// Admits a peer on an incoming or outgoing connection, or returns the rejection. Persists the identity of the peer's disk before any
+    /// of its messages is processed.
+    pub(super) async fn admit(&self, hello: &Hello, side: Side) -> Result<PeerInfo, HelloRejection> {
+        let learned = {
+            let directory = lock(&self.directory);
+            let (peer, seen) = (directory.peers.get(&hello.node), self.disk_history.get(hello.node));
+            directory.check_removed(&self.me, hello, &seen)?;
+            let peer = check_hello(&self.me, hello, peer)?;
+            if side == Side::Caller {
+                self.check_caller(&directory, hello, peer, &seen)?;
+            }
+            check_disk(hello, peer, &seen)?;
+            directory.check_level(hello)?;
+            self.disk_history.record_start(hello.node, &disk_start_of(hello));
+            self.learn_attributes(&directory, hello)
+        };
+        self.disk_history.persist().await;
+        self.attributes.persist().await;
+        for (node, attributes) in learned {
+            let _ = self.inbox.send(PeerEvent::Attributes(node, attributes)).await;
+        }
+        Ok(PeerInfo { level: hello.level, cluster_id: hello.cluster_id })
+    }
+
+    /// Rejects a caller from another cluster that has the same token and member names. Any one proof is enough: the stored cluster id, a
+    /// known disk, the listed address, or being the process that responded at that address.
+    fn check_caller(&self, directory: &PeerDirectory, hello: &Hello, peer: &Peer, seen: &DiskRecord) -> Result<(), HelloRejection> {
+        let has_our_id = hello.cluster_id != 0 && hello.cluster_id == directory.cluster_id();
+        let has_known_disk = hello.incarnation == seen.incarnation || hello.incarnation == peer.incarnation;
+        let is_at_its_address =
+            peer.addresses().any(|address| *address == hello.peer) || lock(&self.verified_runs).get(&hello.node) == Some(&hello.run);
+        if has_our_id || has_known_disk || is_at_its_address {
+            return Ok(());
+        }
+        let reason = format!(
+            "cluster ID mismatch: {} is listed at {}, and the caller is at {:?}. It belongs to another cluster with the same names, or the member lists differ",
+            peer.name,
+            peer.address,
+            stated_address(hello)
+        );
+        Err(HelloRejection { kind: RejectionKind::Unverified { run: self.me.start.nonce }, reason })
+    }
+
+    /// Stores and returns the sender's attributes, and those of other members that this node lacks.
+    fn learn_attributes(&self, directory: &PeerDirectory, hello: &Hello) -> Vec<(u64, Attributes)> {
+        let own = attributes::sanitize(&hello.name, &hello.client_urls, hello.memberships.iter().map(|membership| membership.uid));
+        let mut learned = BTreeMap::from([(hello.node, own)]);
+        for other in &hello.members {
+            let attributes = attributes::sanitize(&other.name, &other.client_urls, other.uids.iter().copied());
+            let is_known = self.attributes.get(other.node).is_some_and(|known| directory.is_current(other.node, &known));
+            if !is_known && directory.is_current(other.node, &attributes) {
+                learned.entry(other.node).or_insert(attributes);
+            }
+        }
+        for (&node, attributes) in &learned {
+            self.attributes.insert(node, attributes.clone(), |node| directory.peers.contains_key(&node));
+        }
+        learned.into_iter().collect()
+    }
+
+    /// This node's hello to a peer.
+    pub(super) fn hello(&self, to: u64) -> Hello {
+        let (me, directory) = (&self.me, lock(&self.directory));
+        let membership = |GroupListing { id, configuration, .. }: &GroupListing| {
+            Some(Membership { group: id.0, uid: configuration.member_by_name(&me.name)?.uid, history: configuration.history.0 })
+        };
+        let others = self.attributes.all().into_iter().filter(|(node, attributes)| *node != to && directory.is_current(*node, attributes));
+        Hello {
+            cluster: me.cluster,
+            node: me.node,
+            incarnation: me.start.incarnation,
+            boot: me.start.boot,
+            run: me.start.nonce,
+            log_end: me.start.log_end,
+            version: FRAMES_VERSION,
+            version_min: FRAMES_VERSION,
+            to,
+            client_urls: me.client_urls.clone(),
+            peer: me.peer.clone(),
+            level: me.level,
+            name: me.started_as.clone(),
+            cluster_id: directory.cluster_id(),
+            memberships: directory.groups.iter().filter(|group| !group.is_unused_founder).filter_map(membership).collect(),
+            reverse: false,
+            members: others.map(attributes::to_message).collect(),
+        }
+    }
+}
+
+/// The side of a connection from which a hello came.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Caller,
+    /// The peer responded at its listed address.
+    Callee,
+}
+
+/// The peer address that a hello states. Error messages identify nodes by it, because `member list` does not show link ids.
+pub(super) fn stated_address(hello: &Hello) -> String {
+    hello.peer.chars().take(256).collect()
+}
+
+fn disk_start_of(hello: &Hello) -> DiskReport {
+    DiskReport { incarnation: hello.incarnation, boot: hello.boot, nonce: hello.run, log_end: hello.log_end }
+}
+
+/// The rejection of a hello, with a message that says what to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HelloRejection {
+    pub(crate) kind: RejectionKind,
+    pub(crate) reason: String,
+}
+
+/// The category of a rejection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RejectionKind {
+    /// A problem with the caller's identity or version, which the message describes.
+    General,
+    /// The caller is a voter whose disk was replaced.
+    OtherDisk,
+    /// The caller's disk is a stale copy.
+    StaleDisk,
+    /// The caller's data belongs to a member that was removed.
+    Removed,
+    /// The caller may belong to another cluster. The rejecting process includes its run, so that the caller can recognise it when it dials
+    /// back.
+    Unverified { run: u64 },
+}
+
+impl RejectionKind {
+    /// The code sent with the rejection's message; empty if the message is sufficient.
+    pub(crate) fn code(self) -> String {
+        match self {
+            Self::General => String::new(),
+            Self::OtherDisk => "other-disk".into(),
+            Self::StaleDisk => "old-copy".into(),
+            Self::Removed => "removed".into(),
+            Self::Unverified { run } => format!("unverified:{run}"),
+        }
+    }
+
+    pub(crate) fn from_code(code: &str) -> Self {
+        let unverified = code.strip_prefix("unverified:").and_then(|run| run.parse().ok()).map(|run| Self::Unverified { run });
+        [Self::OtherDisk, Self::StaleDisk, Self::Removed]
+            .into_iter()
+            .find(|kind| kind.code() == code)
+            .or(unverified)
+            .unwrap_or(Self::General)
+    }
+}
+
+/// Returns the member that a hello claims to be.
+fn check_hello<'p>(me: &LocalIdentity, hello: &Hello, peer: Option<&'p Peer>) -> Result<&'p Peer, HelloRejection> {
+    let reject = |kind, reason| Err(HelloRejection { kind, reason });
+    if hello.cluster != me.cluster {
+        let reason = format!(
+            "the node at {:?} belongs to a different cluster from {}: their member lists or tokens differ; correct the list",
+            stated_address(hello),
+            me.name
+        );
+        return reject(RejectionKind::General, reason);
+    }
+    let Some(peer) = peer else {
+        let reason = format!(
+            "the node at {:?} is not a peer in this cluster: it was removed, or the member list on one of the two nodes is wrong",
+            stated_address(hello)
+        );
+        return reject(RejectionKind::General, reason);
+    };
+    if hello.to != me.node {
+        return reject(
+            RejectionKind::General,
+            format!("{} dialled another member but reached {}: correct the addresses", peer.name, me.name),
+        );
+    }
+    if hello.version < FRAMES_VERSION || hello.version_min > FRAMES_VERSION {
+        let reason =
+            format!("the caller uses protocol version {} and this node uses version {FRAMES_VERSION}: upgrade one of them", hello.version);
+        return reject(RejectionKind::General, reason);
+    }
+    Ok(peer)
+}
+
+fn check_disk(hello: &Hello, peer: &Peer, seen: &DiskRecord) -> Result<(), HelloRejection> {
+    let reject = |kind, reason| Err(HelloRejection { kind, reason });
+    let expected_incarnation = if peer.incarnation != 0 { peer.incarnation } else { seen.incarnation };
+    if peer.votes && expected_incarnation != 0 && hello.incarnation != expected_incarnation {
+        return reject(
+            RejectionKind::OtherDisk,
+            format!(
+                "{0} has another disk than the one it voted with, so its earlier votes are lost: start it with its original data directory, or \
+                rebuild it from its peers with `concur member replace {0}`",
+                peer.name
+            ),
+        );
+    }
+    seen.verify(&disk_start_of(hello)).or_else(|reason| reject(RejectionKind::StaleDisk, stale_disk_message(&peer.name, reason)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_peers::FEATURE_LEVEL;
+
+    #[test]
+    fn unknown_peers_and_replaced_or_stale_disks_are_rejected() {
+        let me = LocalIdentity {
+            cluster: 7,
+            token: String::new(),
+            name: "n1".into(),
+            node: 10,
+            start: DiskReport { incarnation: 1, boot: 1, nonce: 1, log_end: Some(0) },
+            client_urls: Vec::new(),
+            peer: String::new(),
+            level: FEATURE_LEVEL,
+            started_as: String::new(),
+        };
+        let peer = Peer { votes: true, ..Peer::new(11, "n2", "") };
+        let known = DiskRecord { incarnation: 5, boot: 3, nonce: 8, log_durable: 100 };
+        let hello = Hello {
+            cluster: 7,
+            node: 11,
+            to: 10,
+            incarnation: 5,
+            boot: 4,
+            run: 9,
+            log_end: Some(100),
+            version: FRAMES_VERSION,
+            ..Hello::default()
+        };
+        let check = |hello: &Hello, peer| check_hello(&me, hello, peer).and_then(|peer| check_disk(hello, peer, &known));
+        assert_eq!(check(&hello, Some(&peer)), Ok(()));
+        assert!(check(&Hello { boot: 3, run: 8, ..hello.clone() }, Some(&peer)).is_ok(), "the same run may reconnect");
+        let observer = Peer { votes: false, ..peer.clone() };
+        assert!(check(&Hello { incarnation: 6, ..hello.clone() }, Some(&observer)).is_ok(), "a non-voter has no promises to lose");
+        let named = Peer { incarnation: 6, ..peer.clone() };
+        assert!(check(&Hello { incarnation: 6, ..hello.clone() }, Some(&named)).is_ok(), "the configuration takes precedence");
+        let rejected = [
+            (Hello { cluster: 8, ..hello.clone() }, Some(&peer), "cluster"),
+            (Hello { node: 12, ..hello.clone() }, None, "not a peer"),
+            (Hello { to: 12, ..hello.clone() }, Some(&peer), "addresses"),
+            (Hello { version: 0, ..hello.clone() }, Some(&peer), "version"),
+            (Hello { incarnation: 6, ..hello.clone() }, Some(&peer), "another disk"),
+            (Hello { boot: 2, ..hello.clone() }, Some(&peer), "an old copy"),
+            (Hello { boot: 3, ..hello.clone() }, Some(&peer), "an old copy"),
+            (Hello { log_end: Some(99), ..hello.clone() }, Some(&observer), "an old copy"),
+        ];
+        for (hello, peer, reason) in rejected {
+            let HelloRejection { kind, reason: message } = check(&hello, peer).expect_err(reason);
+            assert!(message.contains(reason), "{message}");
+            assert_eq!(RejectionKind::from_code(&kind.code()), kind);
+        }
+        assert_eq!(
+            attributes::sanitize("", &["http://a:1".into(), "\u{1b}[31m".into(), "x".repeat(300)], [].into_iter()).client_urls,
+            ["http://a:1"]
+        );
+    }
+}

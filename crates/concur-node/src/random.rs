@@ -1,0 +1,16 @@
+//! Unpredictable random numbers.
+
+use std::time::SystemTime;
+
+/// Returns an unpredictable number.
+pub fn random() -> u64 {
+    use std::hash::{BuildHasher, Hasher};
+    let mut hasher = std::hash::RandomState::new().build_hasher();
+    hasher.write_u128(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_nanos()));
+    hasher.finish()
+}
+
+/// Returns a random id for one run of a node. It is part of every batch id, so its top bit is cleared to shorten the encoding.
+pub fn random_run_id() -> u64 {
+    (random() >> 1).max(1)
+}

@@ -1,0 +1,326 @@
+//! Nodes that host groups of several kinds, and start and stop them while they run.
+
+use bytes::Bytes;
+use concur::{DecisionMaking, Member, Namespace, System};
+use concur_client::{Client, Options, Store};
+use concur_core::{ApplyContext, Corrupt, Footprint, Level, ReplicaId, ReplicaSet, StateMachine};
+use concur_http::Listeners;
+use concur_node::handle::Refused;
+use concur_node::{GroupError, GroupOptions, Groups, Node, NodeConfig, NodeControl, NodeError, PeerTransport, group_id};
+use concur_server::ClientFrontend;
+use concur_testkit::{TIMEOUT, TempDir, free_address, http, wait_for};
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use tokio::sync::watch;
+
+const SEGMENT_BYTES: u64 = 1 << 20;
+
+/// An embedder's state machine, which counts its commands.
+#[derive(Debug, Default)]
+struct Counter(u64);
+
+impl StateMachine for Counter {
+    fn footprint(&self, _command: &[u8]) -> Footprint {
+        Footprint::Everything
+    }
+
+    fn apply(&mut self, _command: &Bytes, _context: &ApplyContext) -> Bytes {
+        self.0 += 1;
+        self.query(&[])
+    }
+
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::copy_from_slice(&self.0.to_le_bytes())
+    }
+
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        Box::new(std::iter::once(("count".into(), self.query(&[]))))
+    }
+
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.0 = entries.last().map_or(0, |(_, value)| decode(&value));
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.0
+    }
+}
+
+fn decode(count: &[u8]) -> u64 {
+    u64::from_le_bytes(count.try_into().unwrap())
+}
+
+/// A node on its own thread, whose namespace `counter` is a [`Counter`].
+struct TestNode {
+    groups: Groups,
+    control: NodeControl,
+    stop: watch::Sender<bool>,
+    thread: Option<JoinHandle<Result<(), NodeError>>>,
+}
+
+impl Drop for TestNode {
+    fn drop(&mut self) {
+        self.stop.send_replace(true);
+        let result = self.thread.take().unwrap().join();
+        assert!(std::thread::panicking() || matches!(result, Ok(Ok(()))), "{result:?}");
+    }
+}
+
+struct TestCluster {
+    nodes: Vec<TestNode>,
+    system: System,
+    threads_max: usize,
+    dir: TempDir,
+}
+
+impl TestCluster {
+    fn start(size: usize, threads_max: usize) -> Self {
+        let dir = TempDir::new("groups");
+        let members = (1..=size).map(|number| Member::new(format!("n{number}"), free_address(), free_address())).collect();
+        let namespaces = vec![Namespace::new("counter")];
+        let mut system = System { members, namespaces, quorum_size: size, data_dir: dir.file("data").into(), ..System::default() };
+        (system.limits.checkpoint_bytes, system.timeouts.stop) = (SEGMENT_BYTES, std::time::Duration::from_secs(2));
+        let mut cluster = Self { nodes: Vec::new(), system, threads_max, dir };
+        cluster.restart();
+        cluster
+    }
+
+    fn restart(&mut self) {
+        self.nodes.iter().for_each(|node| drop(node.stop.send_replace(true)));
+        self.nodes.clear();
+        self.nodes = self.system.members.iter().map(|member| self.start_node(member)).collect();
+    }
+
+    fn start_node(&self, member: &Member) -> TestNode {
+        let mut options = self.system.node_options(&member.name).unwrap();
+        options.groups[1].kind = "counter".into();
+        let config = NodeConfig { threads_max: self.threads_max, segment_bytes: SEGMENT_BYTES, reserve_bytes: 0, ..options.node_config() };
+        let kinds = options.store_kinds(1 << 30).with("counter", |_: &GroupOptions| Counter::default());
+        let bind = |address: &String| Listeners::bind([address.as_str()], None).unwrap();
+        let (transport, frontend) =
+            (PeerTransport::Streams(bind(&member.peer)), ClientFrontend::new(&options, bind(&member.client)).unwrap());
+        let ((stop, stopped), (sender, opened)) = (watch::channel(false), std::sync::mpsc::channel());
+        let thread = std::thread::spawn(move || {
+            let node = Node::open(config, kinds, transport).unwrap().with_frontend(frontend);
+            sender.send((node.groups().clone(), node.control())).unwrap();
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(node.run(stopped))
+        });
+        let (groups, control) = opened.recv().unwrap();
+        TestNode { groups, control, stop, thread: Some(thread) }
+    }
+
+    /// A group of all members that the nodes' configuration does not have.
+    fn group(&self, name: &str, kind: &str, strategy: &str) -> GroupOptions {
+        let decision_making = DecisionMaking(concur::find(strategy).unwrap());
+        let template = System { decision_making, ..self.system.clone() }.node_options("n1").unwrap().groups.remove(0);
+        GroupOptions { id: group_id(name), name: name.into(), kind: kind.into(), ..template }
+    }
+
+    async fn start_group(&self, group: &GroupOptions) {
+        join_all(self.nodes.iter().map(|node| node.control.start_group(group.clone())))
+            .await
+            .into_iter()
+            .for_each(|started| drop(started.unwrap()));
+    }
+
+    async fn stop_group(&self, name: &str) {
+        join_all(self.nodes.iter().map(|node| node.control.stop_group(name))).await.into_iter().for_each(Result::unwrap);
+    }
+
+    fn options(&self, namespace: &str) -> Options {
+        let endpoints = self.system.members.iter().map(|member| member.client.clone());
+        Options { namespace: namespace.into(), timeout: TIMEOUT, retries_max: u32::MAX, ..Options::new(endpoints) }
+    }
+
+    fn store(&self, namespace: &str) -> Store {
+        Store::open(self.options(namespace)).unwrap()
+    }
+
+    async fn increment(&self, namespace: &str) -> u64 {
+        decode(&Client::open(self.options(namespace)).unwrap().execute(Bytes::new()).await.unwrap().value)
+    }
+
+    async fn value(&self, namespace: &str, key: &'static str) -> Bytes {
+        self.store(namespace).get(key, Level::Strong).await.unwrap().value.unwrap().value
+    }
+
+    fn await_page(&self, node: usize, path: &str, text: &str) {
+        let get = || http::get(&self.system.members[node].client, path);
+        wait_for(|| format!("{text:?} in {}", get()), || get().contains(text).then_some(()));
+    }
+}
+
+async fn third_group_starts_and_stops_beside_a_store_and_a_custom_machine(threads_max: usize) {
+    let mut cluster = TestCluster::start(3, threads_max);
+    let (store, counter, is_done) =
+        (cluster.store("default"), Client::open(cluster.options("counter")).unwrap(), Arc::new(AtomicBool::new(false)));
+    let (progress, mut writes) = watch::channel(0);
+    let clients = async {
+        let mut count = 0;
+        while !is_done.load(Ordering::Relaxed) {
+            count += 1;
+            store.put("count", format!("{count}")).await.unwrap();
+            assert_eq!(decode(&counter.execute(Bytes::new()).await.unwrap().value), count);
+            progress.send_replace(count);
+        }
+        count
+    };
+    let third = cluster.group("third", "store", "multipaxos");
+    let operator = async {
+        for round in ["first", "second"] {
+            writes.changed().await.unwrap();
+            cluster.start_group(&third).await;
+            let put = cluster.store("third").put(round, "written").await.unwrap();
+            assert_eq!(put.value.revision.0, if round == "first" { 2 } else { 3 });
+            let entry = cluster.nodes[0].groups.get("third").unwrap();
+            cluster.stop_group("third").await;
+            assert!(cluster.nodes[0].groups.get("third").is_none());
+            assert_eq!(entry.any_handle().status().await, Err(Refused::Stopping));
+            writes.mark_unchanged();
+        }
+        writes.changed().await.unwrap();
+        is_done.store(true, Ordering::Relaxed);
+    };
+    let (count, ()) = tokio::join!(clients, operator);
+
+    cluster.restart();
+    assert_eq!((cluster.value("default", "count").await, cluster.increment("counter").await), (format!("{count}").into(), count + 1));
+    let names: Vec<_> = cluster.nodes[0].groups.all().iter().map(|group| group.name.clone()).collect();
+    assert_eq!(names, ["counter", "default"]);
+    assert!(
+        cluster.nodes[0]
+            .groups
+            .get("counter")
+            .is_some_and(|group| group.handle::<Counter>().is_some() && group.handle::<concur::Kv>().is_none())
+    );
+    cluster.start_group(&third).await;
+    assert_eq!([cluster.value("third", "first").await, cluster.value("third", "second").await], ["written", "written"]);
+}
+
+#[tokio::test]
+async fn groups_start_and_stop_on_one_thread() {
+    third_group_starts_and_stops_beside_a_store_and_a_custom_machine(1).await;
+}
+
+#[tokio::test]
+async fn groups_start_and_stop_on_several_threads() {
+    third_group_starts_and_stops_beside_a_store_and_a_custom_machine(3).await;
+}
+
+#[tokio::test]
+async fn group_restarts_on_each_member_in_turn_without_losing_writes() {
+    let cluster = TestCluster::start(3, 1);
+    for strategy in concur::registry().iter().map(|strategy| strategy.traits.name) {
+        let (group, mut count) = (cluster.group(strategy, "counter", strategy), 0);
+        cluster.start_group(&group).await;
+        for node in &cluster.nodes {
+            assert_eq!(cluster.increment(strategy).await, count + 1, "{strategy}");
+            node.control.stop_group(strategy).await.unwrap();
+            let running = cluster.system.members.iter().zip(&cluster.nodes).filter(|(_, node)| node.groups.get(strategy).is_some());
+            let options = Options { endpoints: running.map(|(member, _)| member.client.clone()).collect(), ..cluster.options(strategy) };
+            assert_eq!(decode(&Client::open(options).unwrap().execute(Bytes::new()).await.unwrap().value), count + 2, "{strategy}");
+            node.control.start_group(group.clone()).await.unwrap();
+            count += 2;
+        }
+        assert_eq!(cluster.increment(strategy).await, count + 1, "{strategy}");
+    }
+}
+
+#[tokio::test]
+async fn stopped_group_keeps_its_records_without_holding_back_the_log() {
+    let mut cluster = TestCluster::start(1, 1);
+    let third = cluster.group("third", "counter", "raft");
+    cluster.start_group(&third).await;
+    assert_eq!(cluster.increment("third").await, 1);
+    cluster.stop_group("third").await;
+    // In the second round, the records come from the log instead of from the stop.
+    for _ in 0..2 {
+        let (store, log) = (cluster.store("default"), cluster.dir.file("data/n1/log"));
+        let segments = || std::fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().file_name()).min().unwrap();
+        let (oldest, deadline) = (segments(), std::time::Instant::now() + TIMEOUT);
+        while segments() == oldest {
+            assert!(std::time::Instant::now() < deadline, "the segment {oldest:?} was not recycled");
+            store.put("key", vec![0; 128 << 10]).await.unwrap();
+        }
+        cluster.restart();
+    }
+    cluster.start_group(&third).await;
+    assert_eq!(cluster.increment("third").await, 2);
+}
+
+#[tokio::test]
+async fn invalid_starts_and_stops_are_rejected_and_change_nothing() {
+    let mut cluster = TestCluster::start(1, 1);
+    let third = cluster.group("third", "counter", "raft");
+    cluster.start_group(&third).await;
+    assert_eq!(cluster.increment("third").await, 1);
+    let control = cluster.nodes[0].control.clone();
+    for duplicate in
+        [third.clone(), GroupOptions { name: "other".into(), ..third.clone() }, GroupOptions { id: group_id("other"), ..third.clone() }]
+    {
+        assert!(matches!(control.start_group(duplicate).await, Err(GroupError::AlreadyRunning(_))));
+    }
+    assert!(matches!(control.stop_group("default").await, Err(GroupError::Primary(_))));
+    assert!(matches!(control.stop_group("other").await, Err(GroupError::NotRunning(_))));
+    let mut foreign = cluster.group("other", "store", "raft");
+    foreign.quorums.voters = ReplicaSet::first(2).without(ReplicaId(0));
+    assert!(matches!(control.start_group(foreign).await, Err(GroupError::NotAMember(_))));
+    let error = control.start_group(cluster.group("other", "queue", "raft")).await.unwrap_err().to_string();
+    assert!(error.contains(r#"its kind `queue` is not one of ["store", "counter"]"#), "{error}");
+
+    cluster.restart();
+    assert!(matches!(control.stop_group("counter").await, Err(GroupError::NodeStopped)));
+    cluster.stop_group("counter").await;
+    let changes =
+        [("third", "store", "raft"), ("third", "counter", "paxos"), ("counter", "store", "raft"), ("counter", "counter", "paxos")];
+    for (name, kind, strategy) in changes {
+        let started = cluster.nodes[0].control.start_group(cluster.group(name, kind, strategy)).await;
+        assert!(matches!(started, Err(GroupError::Node(NodeError::OtherSystem { .. }))), "{name} {kind} {strategy}: {started:?}");
+    }
+    cluster.start_group(&third).await;
+    assert_eq!(cluster.increment("third").await, 2);
+}
+
+#[tokio::test]
+async fn metrics_and_health_cover_every_running_group() {
+    let cluster = TestCluster::start(3, 1);
+    let third = cluster.group("third", "store", "raft");
+    cluster.nodes[0].control.start_group(third.clone()).await.unwrap();
+    cluster.await_page(0, "/readyz?namespace=counter&verbose", "[+]counter ok");
+    cluster.await_page(0, "/health?namespace=third", "no leader is known in namespace third");
+    cluster.await_page(0, "/health", r#""health":"true""#);
+    cluster.await_page(1, "/health?namespace=third", " 404 ");
+
+    cluster.nodes[1].control.start_group(third).await.unwrap();
+    cluster.await_page(0, "/health?namespace=third", r#""health":"true""#);
+    cluster.await_page(0, "/metrics", r#"concur_has_leader{namespace="counter",strategy="raft",region=""} 1"#);
+    cluster.await_page(0, "/metrics", r#"concur_revision{namespace="third",strategy="raft",region=""} 1"#);
+    cluster.nodes[0].control.stop_group("third").await.unwrap();
+    assert!(!http::get(&cluster.system.members[0].client, "/metrics").contains("third"));
+}
+
+#[tokio::test]
+async fn custom_state_machine_has_metrics_and_health_endpoints() {
+    let members = vec![Member::new("n1", free_address(), free_address())];
+    let per_key =
+        Namespace { decision_making: concur::find("epaxos").map(DecisionMaking), order: concur::Order::PerKey, ..Namespace::new("keys") };
+    let system = System { members, namespaces: vec![per_key], quorum_size: 1, ..System::default() };
+    let cluster = system.concur_with(|_| Counter::default()).await.unwrap();
+    cluster.ready().await.unwrap();
+    let get = |path| http::get(&system.members[0].client, path);
+    for (path, text) in [
+        ("/livez", "\r\n\r\nok\n"),
+        ("/readyz?verbose", "[+]default ok\n[+]keys ok\nok\n"),
+        ("/health", r#"{"health":"true","reason":""}"#),
+        ("/metrics", r#"concur_has_leader{namespace="keys",strategy="epaxos",region=""} 1"#),
+        ("/metrics", "etcd_disk_wal_fsync_duration_seconds_count"),
+        ("/metrics", "concur_inflight_bytes 0"),
+        ("/version", " 404 "),
+    ] {
+        assert!(get(path).contains(text), "{path}: {}", get(path));
+    }
+    assert!(http::post(&system.members[0].client, "/health", "").contains(" 405 "));
+}
