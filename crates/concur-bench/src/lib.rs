@@ -218,7 +218,7 @@ mod tests {
         let Some(BenchCommand::Compare(compare)) = args.command else { panic!("{args:?}") };
         assert_eq!((compare.clients, compare.rounds), (vec![1, 1000], 7));
         assert_eq!(compare.workloads, [Workload::Put, Workload::Get]);
-        assert_eq!((compare.programs.etcd, compare.programs.concur_args), (Some("/bin/etcd".into()), vec!["--insecure".to_owned()]));
+        assert_eq!((compare.binaries.etcd, compare.binaries.concur_args), (Some("/bin/etcd".into()), vec!["--insecure".to_owned()]));
         let Some(BenchCommand::Compare(defaults)) = parse("compare").unwrap().command else { panic!("no subcommand") };
         assert_eq!((defaults.clients, defaults.rounds, defaults.workloads), (vec![1, 64, 256], 5, vec![Workload::Put]));
     }
@@ -253,9 +253,10 @@ mod tests {
 
     #[test]
     fn error_names_the_unreachable_endpoint() {
-        let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        drop(listener);
+        // A socket that never listens reserves the port and refuses connections. A closed listener could survive in a forked child.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = socket.local_addr().unwrap().port();
         let args = parse(&format!("--endpoints 127.0.0.1:{port} --warm-up 0s --duration 1ms")).unwrap();
         let error = measure(&args.load).unwrap_err();
         assert_eq!(error.exit_code(), 2);

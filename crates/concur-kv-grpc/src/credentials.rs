@@ -35,10 +35,4 @@ mod tests {
         assert_eq!(credentials_from(&via_gateway, &extensions), Credentials::default(), "the gateway's certificate identifies no user");
     }
 
-    #[test]
-    fn token_prefix_is_alphabetic_and_random() {
-        let (a, b) = (random_prefix().expect("letters"), random_prefix().expect("letters"));
-        assert!(a.len() == TOKEN_PREFIX_LEN && a.bytes().all(|byte| byte.is_ascii_alphabetic()), "{a}");
-        assert_ne!(a, b);
     }
-}

@@ -77,6 +77,21 @@ impl System {
     /// # Errors
     ///
     /// Returns [`RunError::Invalid`] if the system fails validation, and [`RunError::Node`] or [`RunError::Io`] if a member cannot start.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur::{Network, System};
+    ///
+    /// let cluster = System { network: Network::InProcess, ..System::default() }.concur().await?;
+    /// cluster.ready().await?;
+    /// let store = cluster.members()[0].store("default").ok_or("not a voter")?;
+    /// store.put("greeting", "hello").await?;
+    /// cluster.stop().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
         self.start_all(self.stores()).await
     }
@@ -86,6 +101,24 @@ impl System {
     /// # Errors
     ///
     /// The same as for [`System::concur`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example<Counter: concur::StateMachine + Default>() -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur::{Network, Session, System};
+    /// use std::time::Duration;
+    ///
+    /// let system = System { network: Network::InProcess, ..System::default() };
+    /// let cluster = system.concur_with(|_namespace| Counter::default()).await?;
+    /// cluster.ready().await?;
+    /// let handle = cluster.members()[0].handle("default").ok_or("not a voter")?;
+    /// let timeout = Duration::from_secs(5);
+    /// let mut session = Session::open(&handle, timeout).await?;
+    /// let reply = session.execute(&handle, "increment".into(), timeout).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn concur_with<M, F>(&self, factory: F) -> Result<Cluster<M>, RunError>
     where
         M: StateMachine,
@@ -228,7 +261,7 @@ impl System {
         Ok(self
             .members
             .iter()
-            .map(|member| MemberTransport { name: member.name.clone(), transport: Wires::Local(local.clone()) })
+            .map(|member| MemberTransport { name: member.name.clone(), transport: PeerTransport::InProcess(local.clone()) })
             .collect())
     }
 }

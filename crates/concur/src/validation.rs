@@ -188,7 +188,7 @@ fn check_quorums(system: &System, out: &mut Vec<Finding>) {
     }
     if let Some((a, b)) = quorums.disjoint(Phase::Prepare, Phase::Accept) {
         let what = format!(
-            "a prepare quorum ({prepare} of {voters}) and an accept quorum ({accept} of {voters}) may not intersect: {} and {}",
+            "a prepare quorum ({prepare} of {voters}) and an accept quorum ({accept} of {voters}) might not intersect: {} and {}",
             format_members(system, a),
             format_members(system, b)
         );
@@ -197,7 +197,7 @@ fn check_quorums(system: &System, out: &mut Vec<Finding>) {
         out.push(Finding::error("C020", "quorums.prepare", what, why, fix));
     } else if let Some((a, b)) = quorums.disjoint(Phase::Prepare, Phase::Prepare).filter(|_| system.decision_making.0.prepares_meet) {
         let (a, b) = (format_members(system, a), format_members(system, b));
-        let what = format!("two prepare quorums ({prepare} of {voters}) may not intersect: {a} and {b}");
+        let what = format!("two prepare quorums ({prepare} of {voters}) might not intersect: {a} and {b}");
         let why = format!("{} could elect two leaders in the same term", traits.title);
         out.push(Finding::error("C020", "quorums.prepare", what, why, format!("make `prepare` at least {}", voters / 2 + 1)));
     } else {
@@ -442,7 +442,7 @@ fn check_region_loss(system: &System, out: &mut Vec<Finding>) {
             quorums.voters.len(),
             regions.len()
         );
-        let why = "with two regions, one always holds at least half of the votes";
+        let why = "`regions_lost` requires a quorum to remain even if the regions with the most votes are lost";
         let fix =
             format!("spread the voters over at least {} regions, each with less than half of the votes", 2 * system.goals.regions_lost + 1);
         let spellings: std::collections::BTreeSet<&String> = system.members.iter().map(|member| &member.region).collect();
@@ -666,6 +666,16 @@ impl System {
     /// # Errors
     ///
     /// Returns all findings, including warnings, if at least one is an error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use concur::{Network, System};
+    ///
+    /// let report = System { quorum_size: 5, network: Network::InProcess, ..System::default() }.validate()?;
+    /// assert_eq!(report.prediction.failures_survived, 2);
+    /// # Ok::<(), concur::ValidationError>(())
+    /// ```
     pub fn validate(&self) -> Result<Report, ValidationError> {
         let findings = crate::validation::check(self);
         if findings.iter().any(Finding::is_error) {
