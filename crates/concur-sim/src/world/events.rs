@@ -7,6 +7,7 @@ use bytes::Bytes;
 use concur_core::{Frontier, Health, ReplicaId, Time};
 use concur_peers::DiskReport;
 use concur_replica::{Refused, Reply};
+use slab::Slab;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
@@ -15,31 +16,20 @@ use std::collections::BinaryHeap;
 pub(crate) struct Queue<T = Event> {
     entries: BinaryHeap<Entry>,
     sequence: u64,
-    /// The events by slot, and the free slots.
-    events: Vec<Option<T>>,
-    free: Vec<u32>,
+    /// The events are kept outside the heap, so that sifting moves only small entries.
+    events: Slab<T>,
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        Self { entries: BinaryHeap::new(), sequence: 0, events: Vec::new(), free: Vec::new() }
+        Self { entries: BinaryHeap::new(), sequence: 0, events: Slab::new() }
     }
 }
 
 impl<T> Queue<T> {
     pub(crate) fn push(&mut self, at: Time, event: T) {
         self.sequence += 1;
-        let event = match self.free.pop() {
-            Some(index) => {
-                self.events[index as usize] = Some(event);
-                index
-            }
-            None => {
-                self.events.push(Some(event));
-                self.events.len() as u32 - 1
-            }
-        };
-        self.entries.push(Entry { at, sequence: self.sequence, event });
+        self.entries.push(Entry { at, sequence: self.sequence, slot: self.events.insert(event) });
     }
 
     /// The time of the earliest event.
@@ -48,9 +38,8 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn pop(&mut self) -> Option<(Time, T)> {
-        let Entry { at, event, .. } = self.entries.pop()?;
-        self.free.push(event);
-        Some((at, self.events[event as usize].take().expect("a queued entry has an event in its slot")))
+        let Entry { at, slot, .. } = self.entries.pop()?;
+        Some((at, self.events.remove(slot)))
     }
 }
 
@@ -59,7 +48,7 @@ impl<T> Queue<T> {
 struct Entry {
     at: Time,
     sequence: u64,
-    event: u32,
+    slot: usize,
 }
 
 /// A scheduled event.
