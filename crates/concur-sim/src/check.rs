@@ -5,7 +5,8 @@
 use crate::fault::Fault;
 use crate::report::Report;
 use crate::schedule::Options;
-use crate::sweep::{Progress, SweepConfig, sweep};
+use crate::simulator::Simulator;
+use crate::sweep::{Progress, SweepConfig};
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
@@ -16,17 +17,24 @@ const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--orde
 ///
 /// `--strategy` overrides the protocol in `options`.
 pub fn check(options: Options, args: impl IntoIterator<Item = String>) -> ExitCode {
-    let args: Vec<String> = args.into_iter().collect();
-    match run_check(options, &args) {
-        Ok(exit_code) => ExitCode::from(exit_code),
-        Err(error) => {
-            eprintln!("{error}: usage: {USAGE}");
-            ExitCode::from(64)
+    Simulator::STORE.check(options, args)
+}
+
+impl Simulator<'_> {
+    /// Like [`check`], for this kind.
+    pub fn check(&self, options: Options, args: impl IntoIterator<Item = String>) -> ExitCode {
+        let args: Vec<String> = args.into_iter().collect();
+        match run_check(*self, options, &args) {
+            Ok(exit_code) => ExitCode::from(exit_code),
+            Err(error) => {
+                eprintln!("{error}: usage: {USAGE}");
+                ExitCode::from(64)
+            }
         }
     }
 }
 
-fn run_check(mut options: Options, args: &[String]) -> Result<u8, String> {
+fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) -> Result<u8, String> {
     let text = |flag: &str| args.iter().position(|arg| arg == flag).and_then(|at| args.get(at + 1)).map(String::as_str);
     let number = |flag: &str| text(flag).map(|text| text.parse::<u64>().map_err(|_| flag.to_owned())).transpose();
     if let Some(name) = text("--strategy") {
@@ -42,15 +50,15 @@ fn run_check(mut options: Options, args: &[String]) -> Result<u8, String> {
         if let Some(seeds) = number("--seeds")? {
             return Err(format!("--seed replays one seed and --seeds sweeps many: use `--first {seed} --seeds {seeds}`"));
         }
-        return Ok(print_report(&Report::of_seed(&options, seed)));
+        return Ok(print_report(&simulator.report_seed(&options, seed)));
     }
     let mut config = SweepConfig::new(options, number("--first")?.unwrap_or(0), number("--seeds")?.unwrap_or(1_000));
     config.threads = number("--threads")?.map_or(config.threads, |threads| threads as usize);
     if args.iter().any(|arg| arg == "--first-violation") {
-        return Ok(first_violation(&SweepConfig { failures_max: 1, ..config }));
+        return Ok(first_violation(simulator, &SweepConfig { failures_max: 1, ..config }));
     }
     config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
-    Ok(print_report(&Report::of(&config, |_: Progress| {})))
+    Ok(print_report(&simulator.report(&config, |_: Progress| {})))
 }
 
 fn print_report(report: &Report) -> u8 {
@@ -59,8 +67,8 @@ fn print_report(report: &Report) -> u8 {
 }
 
 /// Runs a sweep and prints only its first violation.
-fn first_violation(config: &SweepConfig) -> u8 {
-    let sweep = sweep(config, |_| {});
+fn first_violation(simulator: Simulator<'_>, config: &SweepConfig) -> u8 {
+    let sweep = simulator.sweep(config, |_| {});
     let Some(failure) = sweep.failures.first() else {
         println!("valid: {} seeds", sweep.coverage.seeds);
         return 0;

@@ -1,12 +1,10 @@
-//! The checkers that every run must pass, and the records that they inspect.
+//! The checkers that every run must pass, whatever its state machine, and the records that they inspect.
 
+pub(crate) mod chains;
 pub(crate) mod decisions;
-pub(crate) mod history;
-pub(crate) mod instrumented_store;
+pub(crate) mod instrumented_machine;
 mod leader_stability;
 pub(crate) mod ledger;
-mod linearizability;
 mod liveness;
 mod preferred_leader;
-mod read_levels;
-mod watch;
+mod watcher;

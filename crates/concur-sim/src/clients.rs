@@ -5,16 +5,14 @@
 //! without effect. Some clients pipeline several commands without waiting, and never retry them.
 
 use crate::checkers::ledger::Violation;
-use crate::requests;
-use crate::requests::OpId;
-use crate::schedule::OperationKind;
+use crate::kind::{HistoryEntry, OpId, ReadQuery};
 use crate::world::World;
-use crate::world::client::{HistoryEntry, InflightRequest, PendingOp};
+use crate::world::client::{InflightRequest, PendingOp};
 use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::local_group::Requester;
 use bytes::Bytes;
-use concur_core::{Epoch, Freshness, Frontier, GroupId, Position, ReadToken, ReplicaId, SessionId};
+use concur_core::{Epoch, Footprint, Freshness, Frontier, GroupId, Position, ReadToken, ReplicaId, SessionId, Span};
 use concur_replica::{Refused, Reply, Request, SessionPosition};
 use std::time::Duration;
 
@@ -24,6 +22,10 @@ const CLUSTER: u64 = 1;
 /// The frontier that a write must follow.
 fn required_frontier(token: &ReadToken, group: usize) -> Option<Frontier> {
     token.required_frontier(Freshness::Causal, CLUSTER, GroupId(group as u64), Epoch(0)).expect("a run has only one cluster history")
+}
+
+fn reads_single_key(footprint: &Footprint) -> bool {
+    matches!(footprint, Footprint::Spans { reads, .. } if matches!(reads[..], [Span::Key(_)]))
 }
 
 impl World<'_> {
@@ -44,8 +46,8 @@ impl World<'_> {
             let level = client.level_of(&operation);
             client.next += 1;
             let id = OpId { client: client.index as u16, number: operation.number };
-            let seen = client.seen_revisions.get(&operation.key).copied().unwrap_or_default();
-            let command = (!operation.act.is_read()).then(|| requests::command(id, &operation, seen));
+            let mut rng = self.schedule.operation_rng(client.index, operation.number);
+            let command = (!operation.act.is_read()).then(|| client.workload.command(id, &operation, &mut rng));
             if let Some(command) = &command {
                 ledger.record_request(command.clone(), id);
             }
@@ -96,7 +98,7 @@ impl World<'_> {
                 return;
             }
             let (operation, id, node) = (*operation, OpId { client: client.index as u16, number: operation.number }, client.home);
-            let body = requests::command(id, &operation, client.seen_revisions.get(&operation.key).copied().unwrap_or_default());
+            let body = client.workload.command(id, &operation, &mut self.schedule.operation_rng(client.index, operation.number));
             ledger.record_request(body.clone(), id);
             (client.next, client.attempts) = (client.next + 1, client.attempts + 1);
             let attempt = client.attempts;
@@ -168,11 +170,11 @@ impl World<'_> {
                 let level = client.history.last().expect("a pending operation has a history entry").level;
                 let consistency =
                     client.token.consistency(level, CLUSTER, GroupId(group as u64), Epoch(0)).expect("a run has only one cluster history");
-                let footprint = requests::footprint(&pending.operation);
-                let query = requests::query(pending.id, attempt, &pending.operation);
+                let mut rng = self.schedule.operation_rng(client.index, pending.operation.number);
+                let ReadQuery { query, footprint } = client.workload.query(pending.id, attempt, &pending.operation, &mut rng);
                 pending.query = query.clone();
                 // Some drivers query the state machine themselves, which is allowed for a single key.
-                let query = if driver_queries && pending.operation.act != OperationKind::GetAll {
+                let query = if driver_queries && reads_single_key(&footprint) {
                     driver_reads = Some(query);
                     None
                 } else {
@@ -292,7 +294,7 @@ impl World<'_> {
         let now = self.now;
         let client = &mut self.groups[group].clients[index];
         let pending = client.pending.take().expect("a reply belongs to a pending operation");
-        client.record_revision(&pending.operation, &answer);
+        client.workload.record_reply(&pending.operation, &answer);
         let at = Position { cluster: CLUSTER, group: GroupId(group as u64), history: Epoch(0), applied };
         client.token.record(at, pending.command.is_some());
         let entry = client.history.last_mut().expect("a pending operation has a history entry");

@@ -49,7 +49,7 @@ impl World<'_> {
         }
         self.trace_note(episode.nodes.iter().next().map_or(0, |id| usize::from(id.0)), || format!("begins: {episode}"));
         match episode.fault {
-            Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Delay | Fault::Stale => self.links.message_faults(&episode, true),
+            Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Delay | Fault::Stale => self.links.set_message_faults(&episode, true),
             Fault::Split | Fault::OneWay | Fault::Bridge | Fault::Chain => self.links.cut(&episode, &positions, true),
             Fault::Flap | Fault::CrashLoop | Fault::Suspicion | Fault::Upgrade => self.repeat_episode(index)?,
             Fault::LostDisk | Fault::OldCopy | Fault::RecentCopy => self.repeat_episode(index)?,
@@ -172,7 +172,7 @@ impl World<'_> {
         let Some(ActiveEpisode { episode, positions }) = self.active_episodes[index].take() else { return Ok(()) };
         self.trace_note(episode.nodes.iter().next().map_or(0, |id| usize::from(id.0)), || format!("ends: {}", episode.fault));
         match episode.fault {
-            Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Delay | Fault::Stale => self.links.message_faults(&episode, false),
+            Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Delay | Fault::Stale => self.links.set_message_faults(&episode, false),
             Fault::Split | Fault::OneWay | Fault::Bridge | Fault::Chain => self.links.cut(&episode, &positions, false),
             Fault::Flap => self.links.flap(index, &episode, &positions, false),
             Fault::LostDisk => self.heal_partition(index),

@@ -9,17 +9,18 @@
 //! round trip to such an owner. If all sites propose at once, the lower slots hold other sites' proposals: s learns of r's after
 //! d(majority, r) plus the one-way delay from r.
 //!
-//! This module does not model load: queues, disks and CPUs take no time here.
+//! This module does not model load: queues, disks and CPUs take no time here. It always runs the key-value store.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
+use crate::kind::HistoryEntry;
 use crate::panic_guard::catch_panic;
 use crate::schedule;
 use crate::schedule::{Network, Operation, OperationKind, Options, Schedule};
+use crate::store::{Ordering, StoreKind};
 use crate::world::World;
-use crate::world::client::{Client, HistoryEntry};
+use crate::world::client::Client;
 use concur_core::{BatchId, Delay, Phase, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Time, TraceEventKind};
-use concur_kv::Ordering;
 use std::time::Duration;
 
 /// Sites, and the round trips between them.
@@ -211,7 +212,7 @@ pub fn measure_in_turn(strategy: Strategy, topology: &Topology, sites: &[usize],
 }
 
 fn measure_schedule(schedule: &Schedule, sites: &[usize]) -> LatencyMeasurement {
-    let mut world = World::new(schedule, true);
+    let mut world = World::new(&StoreKind, schedule, true);
     let leader = run_to_end(&mut world);
     let first = |client: &Client| client.history[0].clone();
     let events: Vec<_> = world.groups[0].clients.iter().map(first).collect();
@@ -251,7 +252,7 @@ pub fn measure_uncontended(
 }
 
 fn measure_loops(schedule: &Schedule, writes: usize) -> (Option<ReplicaId>, Vec<WriteLatencies>) {
-    let mut world = World::new(schedule, false);
+    let mut world = World::new(&StoreKind, schedule, false);
     world.commits = Some(Vec::new());
     let leader = run_to_end(&mut world);
     let commits = world.commits.take().unwrap_or_default();

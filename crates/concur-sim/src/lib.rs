@@ -22,10 +22,12 @@
 //! measures commit latencies, which must equal closed forms. [`check_strategy!`] combines these with simulations of the protocol cores
 //! alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
+//! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
+//!
 //! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
 //!
 //! Internally, `schedule` and `fault` describe a run, and `world` holds its state and event queue. `nodes` (which drives the replicas),
-//! `injection`, `operator`, `clients` and `checkers` act on that state. `run` is the event loop.
+//! `injection`, `operator`, `clients` and `checkers` act on that state. `run` is the event loop. `store` is the key-value store's kind.
 //!
 //! A seed gives the same trace on any machine: a run never iterates a hash map, reads a real clock or shares state with another run.
 //!
@@ -39,7 +41,9 @@ mod clients;
 mod coverage;
 pub mod examination;
 mod fault;
+mod hash;
 mod injection;
+pub mod kind;
 pub mod latency;
 pub mod literature;
 pub mod load;
@@ -51,12 +55,13 @@ mod panic_guard;
 mod plan;
 mod recording;
 mod report;
-mod requests;
 mod run;
 pub mod scenario;
 mod schedule;
 mod script;
 mod shrink;
+mod simulator;
+mod store;
 mod sweep;
 mod tracing;
 mod world;
@@ -74,5 +79,6 @@ pub use run::{run, run_traced};
 pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Schedule, Tuning};
 pub use script::ScriptedRun;
 pub use shrink::{ShrinkResult, shrink};
+pub use simulator::Simulator;
 pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};
 pub use world::trace::Trace;

@@ -24,7 +24,8 @@
 //! ```
 //!
 //! This module does not check correctness; [`sweep`](crate::sweep()) does that, with the same replicas under faults. The membership is
-//! fixed, links lose nothing unless a [`LoadFault`] cuts them, and the engine takes no time.
+//! fixed, links lose nothing unless a [`LoadFault`] cuts them, and the engine takes no time. The state machine is always the key-value
+//! store.
 
 mod clients;
 mod fitted_cost;

@@ -6,9 +6,10 @@ mod messages;
 mod requests;
 mod step;
 
-use crate::checkers::instrumented_store::InstrumentedStore;
+use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
+use crate::kind::Ordering as Order;
 use crate::outcome::RetentionSample;
 use crate::plan::ChangeKind;
 use crate::schedule::Group;
@@ -20,7 +21,6 @@ use crate::world::node::Process;
 use crate::world::roster::{Roster, machine_name};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, GroupId, Ordering, ReplicaId, Rng, Time};
-use concur_kv::Ordering as Order;
 use concur_replica::{Output, RecoveredState, Replica, Settings, read_replica_entries};
 use concur_store::log::{Log, LogError, LogIdentity, LogOptions, MemDisk};
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ impl World<'_> {
         let records_bytes = records.iter().map(|record| record.len() as u64 + 64).sum();
         let Some(settings) = self.replica_settings(group, index) else { return Ok(None) };
         let spec = &self.groups[group].spec;
-        let machine = InstrumentedStore::new(spec.ordering, spec.keys, self.schedule.reports_everything());
+        let machine = InstrumentedMachine::new(self.kind, spec, self.schedule.reports_everything());
         let node = &self.nodes[index];
         let entries = &node.groups[group].stored_state;
         let stored =
@@ -154,9 +154,7 @@ impl World<'_> {
         let from = stored.clone().map(|stored| stored as _);
         let replica =
             Replica::start_from(settings, RecoveredState { records, state_entries: entries }, from, machine, local, wall_ms, rng, out)?;
-        if replica.machine().kv().started_from_index() == Ok(true) {
-            self.covered.insert("restarted from the stored index");
-        }
+        self.covered.extend(self.groups[group].checker.recovery_coverage(replica.machine().inner()));
         Ok(Some(RunningReplica::new(replica, stored, records_bytes, checkpoint_at)))
     }
 

@@ -1,16 +1,18 @@
 //! Records a run as [`Observation`]s. The hooks only read the world and draw no random numbers, so a recorded run equals an unrecorded one.
+//!
+//! Only runs of the key-value store are recorded.
 
 use crate::nodes::describe_message;
 use crate::observation::{MachineStatus, Observation, ObservationKind, ReplicaView};
 use crate::outcome::Outcome;
 use crate::schedule::{OperationKind, Schedule};
+use crate::store::{StoreKind, value_read};
 use crate::world::World;
 use crate::world::client::InflightRequest;
 use crate::world::local_group::Requester;
 use crate::world::recorder::Recorder;
 use bytes::Bytes;
-use concur_core::{BatchId, Time, Value, Wire};
-use concur_kv::Answer;
+use concur_core::{BatchId, Time, Value};
 use concur_replica::{Output, Refused, Reply, Request};
 use std::time::Duration;
 
@@ -28,7 +30,7 @@ pub struct RecordedOutcome {
 
 /// Runs a schedule and passes every observation to `observe`, in order.
 pub fn record(schedule: &Schedule, mut observe: impl FnMut(Observation)) -> RecordedOutcome {
-    let mut world = World::new(schedule, false);
+    let mut world = World::new(&StoreKind, schedule, false);
     world.recorder = Some(Box::default());
     let mut flush = |world: &mut World| {
         world.record_environment();
@@ -199,13 +201,6 @@ fn label(recorder: &mut Recorder, group: usize, value: &Value) -> Option<String>
 /// A batch's origin and number, without its origin's lengthy boot count.
 fn short_name(id: BatchId) -> String {
     format!("b{}/{}", id.origin.0, id.number)
-}
-
-/// The value in the reply to a single-key read, without its padding.
-fn value_read(body: &Bytes) -> Option<String> {
-    let Ok(concur_kv::Reply::Read(Answer::Range(range))) = concur_kv::Reply::from_bytes(body) else { return None };
-    let [found] = &range.kvs[..] else { return None };
-    Some(String::from_utf8_lossy(&found.value).trim_end_matches('.').to_owned())
 }
 
 fn reason(refused: Refused) -> &'static str {

@@ -2,12 +2,11 @@
 
 use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
+use crate::kind::{Kind, Ordering, StoreKind};
 use crate::outcome::Verdict;
-use crate::run::run;
-use crate::schedule::{Options, Schedule};
-use crate::shrink::shrink;
-use crate::sweep::{Failure, Progress, Sweep, SweepConfig, sweep};
-use concur_kv::Ordering;
+use crate::schedule::Options;
+use crate::simulator::Simulator;
+use crate::sweep::{Failure, Progress, Sweep, SweepConfig};
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -33,7 +32,19 @@ pub struct Report {
 impl Report {
     /// Runs a sweep and reports the result. Shrinks the first failure and includes its trace.
     pub fn of(config: &SweepConfig, progress: impl FnMut(Progress)) -> Self {
-        let sweep = sweep(config, progress);
+        Simulator::STORE.report(config, progress)
+    }
+
+    /// Runs one seed and reports the result.
+    pub fn of_seed(options: &Options, seed: u64) -> Self {
+        Simulator::STORE.report_seed(options, seed)
+    }
+}
+
+impl Simulator<'_> {
+    /// Like [`Report::of`], for this kind.
+    pub fn report(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
+        let sweep = self.sweep(config, progress);
         let mut text = String::new();
         write_summary(&mut text, config, &sweep);
         let options = &config.options;
@@ -42,7 +53,7 @@ impl Report {
             let _ = writeln!(text, "{}\n  {}", failure.message, failure.replay);
         }
         if let Some(failure) = sweep.failures.first() {
-            write_shrunk_failure(&mut text, options, failure);
+            write_shrunk_failure(*self, &mut text, options, failure);
         }
         let violated = sweep.failures.iter().any(|failure| failure.violation.is_some());
         let uncovered = sweep.failures.is_empty() && !missing.is_empty();
@@ -58,13 +69,13 @@ impl Report {
             _ => "not covered: a required fault or transition occurred too rarely",
         };
         let _ = writeln!(text, "{verdict}");
-        Self { sweep, exit_code, verdict, text }
+        Report { sweep, exit_code, verdict, text }
     }
 
-    /// Runs one seed and reports the result.
-    pub fn of_seed(options: &Options, seed: u64) -> Self {
-        let schedule = Schedule::draw(options, seed);
-        let (mut outcome, again) = (run(&schedule), run(&schedule));
+    /// Like [`Report::of_seed`], for this kind.
+    pub fn report_seed(&self, options: &Options, seed: u64) -> Report {
+        let schedule = self.draw(options, seed);
+        let (mut outcome, again) = (self.run(&schedule), self.run(&schedule));
         let mut text = schedule.to_string();
         let (events, lasted, fingerprint) = (outcome.events, outcome.lasted, outcome.fingerprint);
         let completed = outcome.completed;
@@ -76,17 +87,17 @@ impl Report {
         let mut sweep = Sweep::default();
         sweep.coverage.add(&outcome);
         (sweep.completed, sweep.events, sweep.virtual_time, sweep.fingerprint) = (completed, events, lasted, fingerprint);
-        sweep.failures.extend(Failure::of(options, seed, outcome.verdict));
+        sweep.failures.extend(Failure::of(*self, options, seed, outcome.verdict));
         let (exit_code, verdict) = match sweep.failures.first().map(|failure| failure.violation.is_some()) {
             None => (0, "valid"),
             Some(true) => (1, "violated"),
             Some(false) => (2, "unknown"),
         };
         if let Some(failure) = sweep.failures.first() {
-            write_shrunk_failure(&mut text, options, failure);
+            write_shrunk_failure(*self, &mut text, options, failure);
         }
         let _ = writeln!(text, "{verdict}");
-        Self { sweep, exit_code, verdict, text }
+        Report { sweep, exit_code, verdict, text }
     }
 }
 
@@ -118,11 +129,12 @@ fn write_summary(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
     );
 }
 
-/// The command that replays a seed. The CLI knows only registered protocols; the crate of any other protocol calls
-/// [`check`](fn@crate::check).
-pub(crate) fn replay_command(options: &Options, seed: u64) -> String {
-    let name = options.strategy.traits.name;
+/// The command that replays a seed. The CLI knows only the store and registered protocols; the crate of any other protocol or kind calls
+/// [`check`](fn@crate::check) or [`Simulator::check`].
+pub(crate) fn replay_command(simulator: Simulator<'_>, options: &Options, seed: u64) -> String {
+    let (name, kind) = (options.strategy.traits.name, simulator.kind.name());
     let mut line = match concur_decision::find(name) {
+        _ if kind != StoreKind.name() => format!("Simulator::check of {kind}, with the flags --strategy {name} --seed {seed}"),
         Some(_) => format!("concur check --strategy {name} --seed {seed}"),
         None => format!("concur_sim::check of {name}, with the flags --seed {seed}"),
     };
@@ -145,9 +157,9 @@ pub(crate) fn replay_command(options: &Options, seed: u64) -> String {
 }
 
 /// Shrinks a failure and writes its schedule and trace.
-fn write_shrunk_failure(text: &mut String, options: &Options, failure: &Failure) {
-    let schedule = Schedule::draw(options, failure.seed);
-    if let Some(shrunk) = shrink(&schedule, SHRINK_BUDGET) {
+fn write_shrunk_failure(simulator: Simulator<'_>, text: &mut String, options: &Options, failure: &Failure) {
+    let schedule = simulator.draw(options, failure.seed);
+    if let Some(shrunk) = simulator.shrink(&schedule, SHRINK_BUDGET) {
         let _ = writeln!(text, "\nseed {} shrunk in {} runs:\n{}", failure.seed, shrunk.runs, shrunk.schedule);
         text.push_str(&shrunk.trace.picture(shrunk.schedule.machines(), LINES_MAX));
         let again = match &shrunk.outcome.verdict {
@@ -168,6 +180,9 @@ mod tests {
     fn replay_command_names_the_number_of_groups() {
         let options = Options { replicas: Some(3), groups: 3, ..Options::new(concur_decision::registry()[0]) };
         let name = options.strategy.traits.name;
-        assert_eq!(replay_command(&options, 7), format!("concur check --strategy {name} --seed 7 --replicas 3 --groups 3"));
+        assert_eq!(
+            replay_command(Simulator::STORE, &options, 7),
+            format!("concur check --strategy {name} --seed 7 --replicas 3 --groups 3")
+        );
     }
 }

@@ -4,12 +4,13 @@
 //! Faults are injected for a while and then all healed. After that, every client must make progress within a bounded number of election
 //! timeouts and finish, and all replicas must converge. Any panic, such as a protocol's failed assertion, is also a violation.
 
-use crate::checkers::history;
-use crate::checkers::instrumented_store::{mix, mix_u64};
 use crate::checkers::ledger::Violation;
+use crate::hash::{mix, mix_u64};
+use crate::kind::{ClientHistory, History};
 use crate::outcome::RetentionSample;
 use crate::panic_guard::catch_panic;
 use crate::schedule::Schedule;
+use crate::simulator::Simulator;
 use crate::world::World;
 use crate::world::client::Client;
 use crate::world::events::Event;
@@ -20,13 +21,25 @@ use crate::{Outcome, Verdict};
 
 /// Runs a schedule.
 pub fn run(schedule: &Schedule) -> Outcome {
-    World::new(schedule, false).run().0
+    Simulator::STORE.run(schedule)
 }
 
 /// Runs a schedule, and keeps a trace of its last events.
 pub fn run_traced(schedule: &Schedule) -> (Outcome, Trace) {
-    let (outcome, trace) = World::new(schedule, true).run();
-    (outcome, trace.unwrap_or_default())
+    Simulator::STORE.run_traced(schedule)
+}
+
+impl Simulator<'_> {
+    /// Like [`run`], for this kind.
+    pub fn run(&self, schedule: &Schedule) -> Outcome {
+        World::new(self.kind, schedule, false).run().0
+    }
+
+    /// Like [`run_traced`], for this kind.
+    pub fn run_traced(&self, schedule: &Schedule) -> (Outcome, Trace) {
+        let (outcome, trace) = World::new(self.kind, schedule, true).run();
+        (outcome, trace.unwrap_or_default())
+    }
 }
 
 /// The number of events after which a run is considered non-terminating.
@@ -69,14 +82,24 @@ impl World<'_> {
     /// Checks the clients' complete histories, group by group.
     fn check_histories(&self) -> Verdict {
         let mut verdict = Verdict::Valid;
-        for (group, Group { spec, ledger, clients, .. }) in self.groups.iter().enumerate() {
-            match history::check(spec, self.schedule.seed, ledger, clients) {
+        for group in 0..self.groups.len() {
+            match self.check_history(group) {
                 Verdict::Valid => {}
                 Verdict::Violated(violation) => return Verdict::Violated(self.tag_group(group, violation)),
                 unknown => verdict = unknown,
             }
         }
         verdict
+    }
+
+    /// Checks the apply order itself, then passes the history to the kind's checker.
+    fn check_history(&self, group: usize) -> Verdict {
+        let Group { ledger, clients, checker, .. } = &self.groups[group];
+        if let Err(violation) = ledger.decisions.check_ordered().and_then(|()| ledger.check_arrival_order()) {
+            return Verdict::Violated(violation);
+        }
+        let clients = clients.iter().map(|client| ClientHistory { freshness: client.freshness, entries: &client.history }).collect();
+        checker.check_history(&History { seed: self.schedule.seed, clients, ledger })
     }
 
     pub(crate) fn run_events(&mut self) -> Result<(), Violation> {

@@ -8,8 +8,8 @@ mod generator;
 
 use crate::fault::{Episode, Fault};
 use crate::plan::PlannedChange;
+use crate::store::Ordering;
 use concur_core::{Freshness, Protocol, QuorumRule, ReplicaId, ReplicaSet, Rng, Strategy};
-use concur_kv::Ordering;
 use concur_network::Volume;
 use concur_peers::{FEATURE_LEVEL, OPERATOR_CHANGE_LEVEL};
 use std::fmt;
@@ -213,7 +213,7 @@ pub struct Operation {
     pub padding: u16,
 }
 
-/// The kind of a client operation.
+/// The kind of a client operation, in the store's terms. Another kind's [`Workload`](crate::kind::Workload) gives it its own meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OperationKind {
     /// Writes a unique value.
@@ -230,6 +230,13 @@ pub enum OperationKind {
     GetAll,
     /// Reads the key at the client's weak read level.
     Peek,
+}
+
+impl OperationKind {
+    /// Whether it is a read.
+    pub fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::GetAll | Self::Peek)
+    }
 }
 
 impl Schedule {
@@ -280,6 +287,11 @@ impl Schedule {
     pub(crate) fn token_source(&self, client: usize, operation: u32, clients: usize) -> Option<usize> {
         let mut rng = Rng::new(self.seed ^ 0x4a2d_0000 ^ (client as u64) << 32 ^ u64::from(operation));
         rng.chance(150_000).then(|| rng.below(clients as u64) as usize).filter(|other| *other != client % CLIENTS_MAX)
+    }
+
+    /// The generator from which a workload draws the details of an operation.
+    pub(crate) fn operation_rng(&self, client: usize, operation: u32) -> Rng {
+        Rng::new(self.seed ^ 0x0be7_a710_0000 ^ (client as u64) << 48 ^ u64::from(operation) << 24)
     }
 
     /// The total number of client operations.

@@ -1,16 +1,19 @@
 //! `ScriptedRun` is a recorded run whose requests and faults come from the caller instead of a seed. The checkers still see every step.
+//!
+//! It always runs the key-value store.
 
 use crate::checkers::ledger::Violation;
 use crate::fault::split_episode;
+use crate::kind::OpId;
 use crate::observation::Observation;
 use crate::outcome::Verdict;
 use crate::panic_guard::catch_panic;
 use crate::recording::START;
 use crate::schedule::{self, Operation, OperationKind, Options, Schedule};
+use crate::store::{Ordering, StoreKind};
 use crate::world::World;
 use crate::world::client::Client;
 use concur_core::{Freshness, ReplicaId, ReplicaSet, Strategy};
-use concur_kv::Ordering;
 use std::time::Duration;
 
 /// A recorded run of one group that the caller drives.
@@ -47,7 +50,7 @@ impl<'a> ScriptedRun<'a> {
     ///
     /// Returns a violation that occurs during startup.
     pub fn start(schedule: &'a Schedule) -> Result<Self, Violation> {
-        let mut run = Self { world: World::new(schedule, false) };
+        let mut run = Self { world: World::new(&StoreKind, schedule, false) };
         run.world.recorder = Some(Box::default());
         run.perform(World::begin)?;
         Ok(run)
@@ -98,7 +101,8 @@ impl<'a> ScriptedRun<'a> {
     pub fn add_client(&mut self) -> usize {
         let (election, group) = (self.world.schedule.tuning.election, &mut self.world.groups[0]);
         let idle = schedule::Client { home: ReplicaId(0), moves: false, session: false, operations: Vec::new() };
-        let mut client = Client::new(group.clients.len(), &idle, group.spec.keys, election, Freshness::Eventual);
+        let mut client =
+            Client::new(group.clients.len(), &idle, self.world.kind.workload(&group.spec), group.spec.keys, election, Freshness::Eventual);
         client.operations.clear();
         group.clients.push(client);
         group.clients.len() - 1
@@ -169,7 +173,7 @@ impl<'a> ScriptedRun<'a> {
         client.operations.push(Operation { number, act: kind, key, think: Duration::ZERO, padding: 0 });
         (client.home, client.freshness) = (ReplicaId(node as u8), level);
         self.perform(|world| world.advance_client(0, index))?;
-        Ok(crate::requests::OpId { client: index as u16, number }.to_string())
+        Ok(OpId { client: index as u16, number }.to_string())
     }
 
     fn perform(&mut self, action: impl FnOnce(&mut World<'a>) -> Result<(), Violation>) -> Result<(), Violation> {

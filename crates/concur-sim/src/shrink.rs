@@ -1,8 +1,8 @@
 //! Shrinks a failing run: removes episodes, groups, planned changes, clients and operations as long as the same violation occurs.
 
 use crate::outcome::{Outcome, Verdict};
-use crate::run::{run, run_traced};
 use crate::schedule::Schedule;
+use crate::simulator::Simulator;
 use crate::world::trace::Trace;
 use std::time::{Duration, Instant};
 
@@ -21,25 +21,33 @@ pub struct ShrinkResult {
 
 /// Shrinks a run that fails, for at most `budget` of real time. `None` if it does not fail.
 pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
-    let kind = failure_kind(&run(schedule))?;
-    let mut shrinker = Shrinker { best: schedule.clone(), failure_kind: kind, deadline: Instant::now() + budget, runs: 1 };
-    shrinker.truncate_clients();
-    loop {
-        let before = size(&shrinker.best);
-        shrinker.remove_episodes();
-        shrinker.remove_groups();
-        for group in 0..=shrinker.best.others.len() {
-            shrinker.remove_changes(group);
-            shrinker.remove_clients(group);
-            shrinker.remove_operations(group);
+    Simulator::STORE.shrink(schedule, budget)
+}
+
+impl Simulator<'_> {
+    /// Like [`shrink`], for this kind.
+    pub fn shrink(&self, schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
+        let kind = failure_kind(&self.run(schedule))?;
+        let mut shrinker =
+            Shrinker { simulator: *self, best: schedule.clone(), failure_kind: kind, deadline: Instant::now() + budget, runs: 1 };
+        shrinker.truncate_clients();
+        loop {
+            let before = size(&shrinker.best);
+            shrinker.remove_episodes();
+            shrinker.remove_groups();
+            for group in 0..=shrinker.best.others.len() {
+                shrinker.remove_changes(group);
+                shrinker.remove_clients(group);
+                shrinker.remove_operations(group);
+            }
+            shrinker.simplify_environment();
+            if size(&shrinker.best) == before || shrinker.is_out_of_time() {
+                break;
+            }
         }
-        shrinker.simplify_environment();
-        if size(&shrinker.best) == before || shrinker.is_out_of_time() {
-            break;
-        }
+        let (outcome, trace) = self.run_traced(&shrinker.best);
+        Some(ShrinkResult { schedule: shrinker.best, outcome, trace, runs: shrinker.runs })
     }
-    let (outcome, trace) = run_traced(&shrinker.best);
-    Some(ShrinkResult { schedule: shrinker.best, outcome, trace, runs: shrinker.runs })
 }
 
 fn failure_kind(outcome: &Outcome) -> Option<&'static str> {
@@ -57,14 +65,15 @@ fn size(schedule: &Schedule) -> (usize, usize, usize, usize) {
     (schedule.episodes.len(), groups.len() + changes, clients, schedule.operations())
 }
 
-struct Shrinker {
+struct Shrinker<'a> {
+    simulator: Simulator<'a>,
     best: Schedule,
     failure_kind: &'static str,
     deadline: Instant,
     runs: u64,
 }
 
-impl Shrinker {
+impl Shrinker<'_> {
     fn is_out_of_time(&self) -> bool {
         Instant::now() >= self.deadline
     }
@@ -75,7 +84,7 @@ impl Shrinker {
             return false;
         }
         self.runs += 1;
-        let fails = failure_kind(&run(&smaller)) == Some(self.failure_kind);
+        let fails = failure_kind(&self.simulator.run(&smaller)) == Some(self.failure_kind);
         if fails {
             self.best = smaller;
         }

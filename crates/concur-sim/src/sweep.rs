@@ -4,8 +4,8 @@ use crate::checkers::ledger::Violation;
 use crate::coverage::Coverage;
 use crate::outcome::{Outcome, Verdict};
 use crate::report::replay_command;
-use crate::run::run;
-use crate::schedule::{Options, Schedule};
+use crate::schedule::Options;
+use crate::simulator::Simulator;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -81,54 +81,61 @@ pub struct Progress {
 }
 
 /// Runs the seeds; `progress` is called a few times a second.
-pub fn sweep(config: &SweepConfig, mut progress: impl FnMut(Progress)) -> Sweep {
-    let started = Instant::now();
-    let (next, done, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let stop = AtomicBool::new(false);
-    let total = Mutex::new(Sweep::default());
-    std::thread::scope(|scope| {
-        let work = || {
-            let mut part = Sweep::default();
-            while !stop.load(Ordering::Relaxed) {
-                let index = next.fetch_add(1, Ordering::Relaxed);
-                if index >= config.seeds {
-                    break;
+pub fn sweep(config: &SweepConfig, progress: impl FnMut(Progress)) -> Sweep {
+    Simulator::STORE.sweep(config, progress)
+}
+
+impl Simulator<'_> {
+    /// Like [`sweep`], for this kind.
+    pub fn sweep(&self, config: &SweepConfig, mut progress: impl FnMut(Progress)) -> Sweep {
+        let started = Instant::now();
+        let (next, done, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+        let stop = AtomicBool::new(false);
+        let total = Mutex::new(Sweep::default());
+        std::thread::scope(|scope| {
+            let work = || {
+                let mut part = Sweep::default();
+                while !stop.load(Ordering::Relaxed) {
+                    let index = next.fetch_add(1, Ordering::Relaxed);
+                    if index >= config.seeds {
+                        break;
+                    }
+                    let before = part.failures.len();
+                    part.run_seed(*self, config, config.first + index);
+                    let new = (part.failures.len() - before) as u64;
+                    let failures = failed.fetch_add(new, Ordering::Relaxed) + new;
+                    if failures >= config.failures_max as u64 {
+                        stop.store(true, Ordering::Relaxed);
+                    }
+                    done.fetch_add(1, Ordering::Relaxed);
                 }
-                let before = part.failures.len();
-                part.run_seed(config, config.first + index);
-                let new = (part.failures.len() - before) as u64;
-                let failures = failed.fetch_add(new, Ordering::Relaxed) + new;
-                if failures >= config.failures_max as u64 {
-                    stop.store(true, Ordering::Relaxed);
-                }
-                done.fetch_add(1, Ordering::Relaxed);
+                total.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).join(part);
+            };
+            let workers: Vec<_> = (0..config.threads.max(1)).map(|_| scope.spawn(work)).collect();
+            while workers.iter().any(|worker| !worker.is_finished()) {
+                let (done, failures) = (done.load(Ordering::Relaxed), failed.load(Ordering::Relaxed));
+                progress(Progress { done, seeds: config.seeds, failures, took: started.elapsed() });
+                std::thread::park_timeout(Duration::from_millis(if done < 50 { 20 } else { 200 }));
             }
-            total.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).join(part);
-        };
-        let workers: Vec<_> = (0..config.threads.max(1)).map(|_| scope.spawn(work)).collect();
-        while workers.iter().any(|worker| !worker.is_finished()) {
-            let (done, failures) = (done.load(Ordering::Relaxed), failed.load(Ordering::Relaxed));
-            progress(Progress { done, seeds: config.seeds, failures, took: started.elapsed() });
-            std::thread::park_timeout(Duration::from_millis(if done < 50 { 20 } else { 200 }));
-        }
-    });
-    let mut sweep = total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
-    sweep.took = started.elapsed();
-    sweep.failures.sort_by_key(|failure| failure.seed);
-    sweep
+        });
+        let mut sweep = total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
+        sweep.took = started.elapsed();
+        sweep.failures.sort_by_key(|failure| failure.seed);
+        sweep
+    }
 }
 
 impl Sweep {
-    fn run_seed(&mut self, config: &SweepConfig, seed: u64) {
-        let schedule = Schedule::draw(&config.options, seed);
-        let outcome = run(&schedule);
+    fn run_seed(&mut self, simulator: Simulator<'_>, config: &SweepConfig, seed: u64) {
+        let schedule = simulator.draw(&config.options, seed);
+        let outcome = simulator.run(&schedule);
         let runs_twice = config.twice_every > 0 && seed.is_multiple_of(config.twice_every);
-        if runs_twice && run(&schedule).fingerprint != outcome.fingerprint {
+        if runs_twice && simulator.run(&schedule).fingerprint != outcome.fingerprint {
             let violation = Violation::new("determinism", "two runs of one seed differ");
-            self.record_verdict(config, seed, Verdict::Violated(violation));
+            self.record_verdict(simulator, config, seed, Verdict::Violated(violation));
         }
         self.add(seed, &outcome);
-        self.record_verdict(config, seed, outcome.verdict);
+        self.record_verdict(simulator, config, seed, outcome.verdict);
     }
 
     fn add(&mut self, seed: u64, outcome: &Outcome) {
@@ -139,8 +146,8 @@ impl Sweep {
         self.fingerprint = self.fingerprint.wrapping_add(outcome.fingerprint.rotate_left((seed % 64) as u32));
     }
 
-    fn record_verdict(&mut self, config: &SweepConfig, seed: u64, verdict: Verdict) {
-        self.failures.extend(Failure::of(&config.options, seed, verdict));
+    fn record_verdict(&mut self, simulator: Simulator<'_>, config: &SweepConfig, seed: u64, verdict: Verdict) {
+        self.failures.extend(Failure::of(simulator, &config.options, seed, verdict));
     }
 
     fn join(&mut self, other: Sweep) {
@@ -160,8 +167,8 @@ impl Sweep {
 
 impl Failure {
     /// The failure for a verdict; `None` if the verdict is valid.
-    pub(crate) fn of(options: &Options, seed: u64, verdict: Verdict) -> Option<Self> {
-        let replay = replay_command(options, seed);
+    pub(crate) fn of(simulator: Simulator<'_>, options: &Options, seed: u64, verdict: Verdict) -> Option<Self> {
+        let replay = replay_command(simulator, options, seed);
         match verdict {
             Verdict::Valid => None,
             Verdict::Violated(violation) => Some(Self { seed, message: violation.to_string(), violation: Some(violation), replay }),

@@ -16,11 +16,11 @@ pub(crate) mod recorder;
 pub(crate) mod roster;
 pub(crate) mod stable_leader;
 pub(crate) mod trace;
-pub(crate) mod watcher;
 
-use crate::checkers::instrumented_store::StoreRecords;
+use crate::checkers::chains::MachineRecords;
 use crate::checkers::ledger::Violation;
 use crate::coverage::CUSTOM_QUORUM_SIZES;
+use crate::kind::Kind;
 use crate::outcome::RetentionSample;
 use crate::schedule::Schedule;
 use crate::world::active_episode::ActiveEpisode;
@@ -40,6 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(crate) struct World<'a> {
+    pub(crate) kind: &'a dyn Kind,
     pub(crate) schedule: &'a Schedule,
     pub(crate) now: Time,
     pub(crate) queue: Queue,
@@ -67,7 +68,7 @@ pub(crate) struct World<'a> {
     /// Events that arrived for a node while it was paused.
     pub(crate) held_events: Vec<(usize, Event)>,
     pub(crate) out: Output,
-    pub(crate) store_records: StoreRecords,
+    pub(crate) machine_records: MachineRecords,
     pub(crate) fingerprint: u64,
     pub(crate) events: u64,
     pub(crate) finished_at: Option<Time>,
@@ -77,17 +78,18 @@ pub(crate) struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    pub(crate) fn new(schedule: &'a Schedule, trace: bool) -> Self {
+    pub(crate) fn new(kind: &'a dyn Kind, schedule: &'a Schedule, trace: bool) -> Self {
         let machines = schedule.machines();
         let links = Links::new(machines, &schedule.network);
         let groups = schedule.groups().into_iter().enumerate();
-        let groups: Vec<Group> = groups.map(|(index, spec)| Group::new(index, spec, schedule)).collect();
+        let groups: Vec<Group> = groups.map(|(index, spec)| Group::new(kind, index, spec, schedule)).collect();
         let id = |machine: usize| Some(ReplicaId(machine as u8)).filter(|_| machine < schedule.replicas);
         let state = |machine: usize, group: &Group| LocalGroup::new(id(machine), group.roster.latest().clone());
         let states = |machine: usize| groups.iter().map(|group| state(machine, group)).collect();
         let nodes = (0..machines).map(|machine| Node::new(first_incarnation(machine), schedule.first_level(), states(machine))).collect();
         let covered = BTreeSet::from_iter(schedule.sizes.map(|_| CUSTOM_QUORUM_SIZES));
         Self {
+            kind,
             schedule,
             now: Time(1_000_000_000),
             queue: Queue::default(),
@@ -108,7 +110,7 @@ impl<'a> World<'a> {
             commits: None,
             held_events: Vec::new(),
             out: Output::default(),
-            store_records: StoreRecords::default(),
+            machine_records: MachineRecords::default(),
             fingerprint: schedule.seed,
             events: 0,
             finished_at: None,

@@ -1,15 +1,14 @@
 //! `Ledger` records what was decided and applied across all replicas. The first replica to decide or apply something records it, and all
 //! others must match.
 //!
-//! These checks run during the simulation, so a violation is reported where it happens. Checks of complete client histories are in
-//! [`history`](super::history).
+//! These checks run during the simulation, so a violation is reported where it happens. The kind's
+//! [`Checker`](crate::kind::Checker) checks the complete client histories.
 
+use crate::checkers::chains::{ApplyRecord, Chain, ChainId, QueryRecord};
 use crate::checkers::decisions::Decisions;
-use crate::checkers::instrumented_store::{ApplyRecord, Chain, ChainId, QueryRecord};
-use crate::requests::OpId;
+use crate::kind::workload::OpId;
 use bytes::Bytes;
 use concur_core::{BatchId, Epoch, Instance, ReplicaId, Time, Wire};
-use concur_kv::Revision;
 use concur_peers::Configuration;
 use concur_replica::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +24,8 @@ pub struct Violation {
 }
 
 impl Violation {
-    pub(crate) fn new(kind: &'static str, message: impl Into<String>) -> Self {
+    /// Creates a violation of the invariant named `kind`.
+    pub fn new(kind: &'static str, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
     }
 
@@ -43,16 +43,20 @@ impl std::fmt::Display for Violation {
 
 /// A command that at least one replica applied.
 #[derive(Debug, Clone)]
-pub(crate) struct AppliedCommand {
-    pub(crate) op: OpId,
-    pub(crate) body: Bytes,
-    pub(crate) reply: Bytes,
+#[non_exhaustive]
+pub struct AppliedCommand {
+    /// Its operation.
+    pub op: OpId,
+    /// The encoded command.
+    pub body: Bytes,
+    /// The state machine's reply.
+    pub reply: Bytes,
     /// The logged time at which it was applied.
-    pub(crate) time_ms: u64,
+    pub time_ms: u64,
     /// The virtual time of its first application.
-    pub(crate) at: Time,
+    pub at: Time,
     /// Its position in each chain, starting at 1.
-    pub(crate) positions: Vec<(ChainId, u64)>,
+    pub positions: Vec<(ChainId, u64)>,
 }
 
 /// A leadership term: an epoch, a ballot, and the ballot's owner if the number does not identify it.
@@ -84,18 +88,17 @@ pub(crate) struct Ledger {
     /// The reconfiguration entry that each epoch ended with.
     epoch_ends: BTreeMap<Epoch, (Instance, BatchId)>,
     leaders: BTreeMap<LeaderTerm, ProcessRun>,
-    /// A hash of each revision's changes, under a total order.
-    revisions: BTreeMap<Revision, u64>,
 }
 
 impl Ledger {
     /// Records that a client sent a command.
     pub(crate) fn record_request(&mut self, body: Bytes, op: OpId) {
-        self.requested.insert(body, op);
+        let first = *self.requested.entry(body).or_insert(op);
+        assert!(first == op, "the workload encodes {first} and {op} alike, but each command must have its own bytes");
     }
 
     /// Records that a replica accepted a client's command. There is no token if other commands may overtake it.
-    pub(crate) fn accepted(&mut self, body: &Bytes, by: ProcessRun, token: Option<Token>) {
+    pub(crate) fn record_accepted(&mut self, body: &Bytes, by: ProcessRun, token: Option<Token>) {
         let Some(&op) = self.requested.get(body) else { return };
         self.accepted.entry(op).and_modify(|taken| *taken = None).or_insert(token.map(|token| (by, token)));
     }
@@ -182,29 +185,6 @@ impl Ledger {
         self.record_first_apply((replica, at), applied)
     }
 
-    /// Records the changes of each revision at a replica, and checks them against the other replicas'.
-    pub(crate) fn record_changes(&mut self, replica: ReplicaId, changes: &[(Revision, u64)]) -> Result<(), Violation> {
-        for &(revision, hash) in changes {
-            if *self.revisions.entry(revision).or_insert(hash) != hash {
-                return Err(Violation::new(
-                    "watch",
-                    format!("revision {revision} has different changes at {replica} than on other replicas"),
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// The hash of a revision's changes, if it was applied.
-    pub(crate) fn revision_hash(&self, revision: Revision) -> Option<u64> {
-        self.revisions.get(&revision).copied()
-    }
-
-    /// The last revision that was applied anywhere.
-    pub(crate) fn last_revision(&self) -> Option<Revision> {
-        self.revisions.last_key_value().map(|(&revision, _)| revision)
-    }
-
     fn record_first_apply(&mut self, (replica, at): (ReplicaId, Time), applied: ApplyRecord) -> Result<(), Violation> {
         let Some(&op) = self.requested.get(&applied.body) else {
             return Err(Violation::new("invented", format!("{replica} applied a command that no client sent: {:?}", applied.body)));
@@ -218,7 +198,7 @@ impl Ledger {
     }
 
     /// Records that a replica served a query. If the same attempt is served again, the last result counts, because that is the one sent.
-    pub(crate) fn served(&mut self, query_record: QueryRecord) {
+    pub(crate) fn record_served(&mut self, query_record: QueryRecord) {
         if self.quorumless_step {
             self.quorumless_queries.insert(query_record.query.clone());
         }
@@ -226,8 +206,8 @@ impl Ledger {
     }
 
     /// The length of each chain when a query was served.
-    pub(crate) fn observed_chains(&self, query: &Bytes) -> Option<&Vec<(ChainId, u64)>> {
-        self.served.get(query)
+    pub(crate) fn observed_chains(&self, query: &Bytes) -> Option<&[(ChainId, u64)]> {
+        self.served.get(query).map(Vec::as_slice)
     }
 
     /// Whether a query was served without a quorum. Its state may then be older than one that the member served before its restart.
@@ -241,7 +221,13 @@ impl Ledger {
     }
 
     /// Records whether a machine's step serves queries without a quorum, and checks that the machine has waited long enough for one.
-    pub(crate) fn quorumless_step(&mut self, machine: ReplicaId, serves: bool, now: Time, election: Duration) -> Result<(), Violation> {
+    pub(crate) fn record_quorumless_step(
+        &mut self,
+        machine: ReplicaId,
+        serves: bool,
+        now: Time,
+        election: Duration,
+    ) -> Result<(), Violation> {
         self.quorumless_step = serves;
         let started = self.started.get(&machine).copied().unwrap_or_default();
         // Three election timeouts by its own clock, which may run fast.
@@ -253,13 +239,13 @@ impl Ledger {
     }
 
     /// The command of a write operation, if it was applied.
-    pub(crate) fn applied(&self, op: OpId) -> Option<&AppliedCommand> {
+    pub(crate) fn applied_command(&self, op: OpId) -> Option<&AppliedCommand> {
         self.applied_index.get(&op).map(|&index| &self.applied[index])
     }
 
     /// Checks that an acknowledged command was applied, with the same reply.
     pub(crate) fn check_acknowledgement(&self, replica: ReplicaId, op: OpId, reply: &Bytes) -> Result<(), Violation> {
-        match self.applied(op) {
+        match self.applied_command(op) {
             None => Err(Violation::new("acknowledged", format!("{replica} acknowledged {op}, which was never applied"))),
             Some(command) if command.reply != reply => {
                 Err(Violation::new("acknowledged", format!("{replica} answered {op} with a different reply than applying it gave")))

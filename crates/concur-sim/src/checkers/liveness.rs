@@ -40,7 +40,7 @@ impl World<'_> {
             self.check_log_sizes()?;
             let mut groups = 0..self.groups.len();
             return groups.try_for_each(|group| {
-                let result = self.drain_watcher(group).and_then(|()| self.compare_states(group));
+                let result = self.check_converged_machines(group).and_then(|()| self.compare_states(group));
                 result.map_err(|violation| self.tag_group(group, violation))
             });
         };
@@ -146,6 +146,13 @@ impl World<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Passes the running replicas' state machines to the kind's checker.
+    fn check_converged_machines(&mut self, group: usize) -> Result<(), Violation> {
+        let running = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.running(group)?)));
+        let machines: Vec<_> = running.map(|(index, running)| (index, running.replica.machine().inner())).collect();
+        self.groups[group].checker.check_converged(&machines)
     }
 
     /// Checks that replicas with equal frontiers have equal states, including their sessions.

@@ -8,9 +8,9 @@ use super::ConformanceSuite;
 use crate::fault::{Episode, Fault};
 use crate::outcome::{Outcome, RetentionSample, Verdict};
 use crate::schedule::{Client, Network, Operation, OperationKind, Options, Schedule};
+use crate::store::{Ordering, StoreKind};
 use crate::world::World;
 use concur_core::{Ordering as Order, Protocol, ReplicaId, ReplicaSet};
-use concur_kv::Ordering;
 use std::time::Duration;
 
 const CLIENTS: u32 = 4;
@@ -29,7 +29,7 @@ impl<P: Protocol> ConformanceSuite<P> {
             let test = "memory_is_bounded_while_a_replica_is_absent";
             self.run_case(test, &format!("3 replicas, r{absent} is absent"), || {
                 let schedule = schedule::<P>(absent);
-                let (outcome, samples) = World::new(&schedule, false).run_sampled();
+                let (outcome, samples) = World::new(&StoreKind, &schedule, false).run_sampled();
                 check_retention(&outcome, &samples, absent);
             });
         }

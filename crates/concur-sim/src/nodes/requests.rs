@@ -1,13 +1,13 @@
 //! A node's handling of requests from clients and from the operator.
 
 use crate::checkers::ledger::Violation;
+use crate::kind::Ordering;
 use crate::world::World;
 use crate::world::client::InflightRequest;
 use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::local_group::{PendingRequest, Requester};
 use concur_core::{Frontier, ReplicaId, Time};
-use concur_kv::Ordering;
 use concur_replica::{Event as ReplicaEvent, Refused, Reply, Request, Token};
 
 impl World<'_> {
@@ -41,7 +41,7 @@ impl World<'_> {
             // With per-key ordering, a command waits at the member until its required position is applied there.
             let may_be_overtaken = matches!(request, Request::CommandAfter { .. }) && self.groups[group].spec.ordering == Ordering::PerKey;
             let run = (ReplicaId(index as u8), self.nodes[index].boot);
-            self.groups[group].ledger.accepted(body, run, (!may_be_overtaken).then_some(token));
+            self.groups[group].ledger.record_accepted(body, run, (!may_be_overtaken).then_some(token));
         }
         self.offer(group, index, ReplicaEvent::Request { token, request })
     }
@@ -62,9 +62,9 @@ impl World<'_> {
         let result = match (result, query) {
             (Ok(reply), Some(query)) => {
                 let body = concur_core::StateMachine::query(running.replica.machine(), &query);
-                running.replica.machine().take_records(&mut self.store_records);
-                for query_record in self.store_records.queries.drain(..) {
-                    self.groups[group].ledger.served(query_record);
+                running.replica.machine().take_records(&mut self.machine_records);
+                for query_record in self.machine_records.queries.drain(..) {
+                    self.groups[group].ledger.record_served(query_record);
                 }
                 Ok(Reply { body, ..reply })
             }
@@ -93,7 +93,7 @@ impl World<'_> {
     fn check_session_ended(&self, group: usize, index: usize, client: usize, attempt: u32) -> Result<(), Violation> {
         let Group { clients, ledger, .. } = &self.groups[group];
         let Some((session, ops)) = clients[client].session_of(attempt) else { return Ok(()) };
-        let last = ops.filter_map(|op| ledger.applied(op)).max_by_key(|command| command.at);
+        let last = ops.filter_map(|op| ledger.applied_command(op)).max_by_key(|command| command.at);
         let (active_ms, active_at) = last.map_or((0, Time(0)), |command| (command.time_ms, command.at));
         let (ttl, logged_ms) = (self.schedule.tuning.session_ttl, ledger.decisions.logged_ms());
         let idle = self.now.since(active_at);

@@ -132,7 +132,7 @@ impl World<'_> {
             ledger.record_start(me, self.now);
         }
         let is_quorumless = out.notes.iter().any(|(name, _)| *name == "read without a quorum");
-        ledger.quorumless_step(me, is_quorumless, self.now, self.schedule.tuning.election)?;
+        ledger.record_quorumless_step(me, is_quorumless, self.now, self.schedule.tuning.election)?;
         self.check_old_copy(group, index)?;
         let protocol_name = self.step_protocol(group, index, out);
         for &(name, _) in &out.notes {
@@ -149,15 +149,14 @@ impl World<'_> {
         }
         self.check_applied_instances(group, index, out)?;
         let running = self.nodes[index].running(group).expect("only a running replica steps");
-        running.replica.machine().take_records(&mut self.store_records);
-        let mut records = std::mem::take(&mut self.store_records);
-        let applied = records.applied.drain(..).try_for_each(|mut applied| {
-            let changes = std::mem::take(&mut applied.changes);
+        running.replica.machine().take_records(&mut self.machine_records);
+        let mut records = std::mem::take(&mut self.machine_records);
+        let applied = records.applied.drain(..).try_for_each(|applied| {
             self.groups[group].ledger.record_applied((me, self.now), applied)?;
-            self.check_revision_changes(group, index, &changes)
+            self.groups[group].checker.check_applied(index, running.replica.machine().inner())
         });
-        records.queries.drain(..).for_each(|query_record| self.groups[group].ledger.served(query_record));
-        self.store_records = records;
+        records.queries.drain(..).for_each(|query_record| self.groups[group].ledger.record_served(query_record));
+        self.machine_records = records;
         term.into_iter().for_each(|(epoch, ballot)| self.chase_leader(group, index, epoch, ballot));
         applied?;
         self.serve_watcher(group, index)?;

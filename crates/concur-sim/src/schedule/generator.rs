@@ -1,16 +1,28 @@
 //! Draws a schedule from its seed. Optional features have generators of their own, so that adding one does not shift the other draws.
 
 use crate::fault::{Episode, Fault, is_targeted};
+use crate::kind::{DrawnOperation, Kind, OperationMix, Ordering};
 use crate::plan::Plan;
-use crate::schedule::{Client, Group, Network, Operation, OperationKind, Options, SESSION_TTL, Schedule, Tuning, accepts_custom_quorums};
+use crate::schedule::{Client, Group, Network, Operation, Options, SESSION_TTL, Schedule, Tuning, accepts_custom_quorums};
+use crate::simulator::Simulator;
 use concur_core::{Family, Phase, ReplicaId, ReplicaSet, Rng, Strategy};
-use concur_kv::Ordering;
 use concur_network::Volume;
 use std::time::Duration;
+
+impl Simulator<'_> {
+    /// Like [`Schedule::draw`], with this kind's operations.
+    pub fn draw(&self, options: &Options, seed: u64) -> Schedule {
+        Schedule::draw_for(self.kind, options, seed)
+    }
+}
 
 impl Schedule {
     /// Draws the schedule for `seed`.
     pub fn draw(options: &Options, seed: u64) -> Self {
+        Simulator::STORE.draw(options, seed)
+    }
+
+    fn draw_for(kind: &dyn Kind, options: &Options, seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x5eed_0000_c0de);
         let replicas = options.replicas.unwrap_or_else(|| [3, 3, 3, 4, 5, 5, 5, 6, 7][rng.below(9) as usize]);
         let spec = if rng.chance(500_000) { Ordering::Total } else { Ordering::PerKey };
@@ -41,7 +53,7 @@ impl Schedule {
             draw_rare_faults(&mut Rng::new(seed ^ 0x5eed_a10e_0000 ^ index), &mut episodes, (&[fault], 60_000), replicas, healed);
         }
         let healed = prolong_chase(&mut episodes, healed);
-        let clients = draw_clients(&mut rng, &tuning, replicas, keys, healed, (3, 9, 200));
+        let clients = draw_clients(kind, &mut rng, &tuning, replicas, keys, healed, (3, 9, 200));
         network.extend(&mut epoch_rng, replicas + plan.spares, is_wan);
         tuning.draw_for_epochs(&mut epoch_rng, &episodes);
         tuning.draw_for_sessions(&mut Rng::new(seed ^ 0x5eed_5e55_1000));
@@ -77,19 +89,19 @@ impl Schedule {
             healed,
             others: Vec::new(),
         };
-        (1..options.groups).for_each(|index| schedule.add_group(index, &epoch_faults, is_wan));
+        (1..options.groups).for_each(|index| schedule.add_group(kind, index, &epoch_faults, is_wan));
         schedule
     }
 
     /// Adds an independently drawn group on the same machines. Most groups are busy; some are nearly idle while the shared log grows.
-    fn add_group(&mut self, index: usize, epoch_faults: &[Fault], is_wan: bool) {
+    fn add_group(&mut self, kind: &dyn Kind, index: usize, epoch_faults: &[Fault], is_wan: bool) {
         let mut rng = Rng::new(self.seed ^ 0x5eed_9e09_0000 ^ index as u64);
         let registry = concur_decision::registry();
         let strategy = registry[rng.below(registry.len() as u64) as usize];
         let ordering = if rng.chance(500_000) { Ordering::Total } else { Ordering::PerKey };
         let keys = rng.between(1, 8) as u8;
         let load = if rng.chance(400_000) { (1, 1, 8) } else { (2, 4, 80) };
-        let clients = draw_clients(&mut rng, &self.tuning, self.replicas, keys, self.healed, load);
+        let clients = draw_clients(kind, &mut rng, &self.tuning, self.replicas, keys, self.healed, load);
         // Disks are lost only while no group is about to reconfigure, so in most runs only one group reconfigures.
         let epoch_faults = if rng.chance(250_000) { epoch_faults } else { &[] };
         let Plan { changes, spares } = Plan::draw(&mut rng, epoch_faults, self.replicas, self.healed);
@@ -226,6 +238,7 @@ fn draw_quorum_sizes(rng: &mut Rng, strategy: &Strategy, replicas: usize) -> Opt
 
 /// Draws `least` to `most` clients, with at least `all` operations in total.
 fn draw_clients(
+    kind: &dyn Kind,
     rng: &mut Rng,
     tuning: &Tuning,
     replicas: usize,
@@ -242,16 +255,11 @@ fn draw_clients(
         Tuning { transfer_bytes_max: 4_096.., .. } if rng.chance(250_000) => 700_000,
         _ => 100_000,
     };
+    let mix = OperationMix { keys, write_percent, long_per_million };
     let think_max = 2 * healed.as_micros() as u64 * 8 / 10 / per_client;
     let client = |rng: &mut Rng, index: u64| {
         let operation = |rng: &mut Rng, number: u64| {
-            let act = draw_operation_kind(rng, write_percent);
-            let key = rng.below(u64::from(keys)) as u8;
-            let padding = match act {
-                OperationKind::Put if long_per_million == 0 => 100,
-                _ if rng.chance(long_per_million) => rng.between(400, 1_500) as u16,
-                _ => 0,
-            };
+            let DrawnOperation { act, key, padding } = kind.draw_operation(rng, &mix);
             Operation { number: number as u32, act, key, think: Duration::from_micros(rng.below(think_max)), padding }
         };
         let home = ReplicaId((index % replicas as u64) as u8);
@@ -259,27 +267,6 @@ fn draw_clients(
         Client { home, moves, session, operations: (0..per_client).map(|number| operation(rng, number)).collect() }
     };
     (0..count).map(|index| client(rng, index)).collect()
-}
-
-fn draw_operation_kind(rng: &mut Rng, write_percent: u64) -> OperationKind {
-    let pick = |rng: &mut Rng, acts: &[OperationKind]| acts[rng.below(acts.len() as u64) as usize];
-    if rng.below(100) < write_percent {
-        pick(
-            rng,
-            &[
-                OperationKind::Put,
-                OperationKind::Put,
-                OperationKind::Put,
-                OperationKind::Put,
-                OperationKind::Swap,
-                OperationKind::Swap,
-                OperationKind::PutTwo,
-                OperationKind::Delete,
-            ],
-        )
-    } else {
-        pick(rng, &[OperationKind::Get, OperationKind::Get, OperationKind::Get, OperationKind::GetAll, OperationKind::Peek])
-    }
 }
 
 /// Draws overlapping episodes of at least three kinds, if that many are enabled. At most one node's log is corrupted, so that permanent

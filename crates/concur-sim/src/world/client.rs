@@ -1,12 +1,11 @@
 //! The state of a client: its planned operations, its pending operation and its history.
 
-use crate::requests::OpId;
+use crate::kind::{HistoryEntry, OpId, Workload};
 use crate::schedule;
 use crate::schedule::{Operation, OperationKind};
 use crate::world::local_group::Requester;
 use bytes::Bytes;
-use concur_core::{Freshness, ReadToken, ReplicaId, SessionId, Time, Wire};
-use concur_kv::{Answer, OpReply, Revision};
+use concur_core::{Freshness, ReadToken, ReplicaId, SessionId, Time};
 use concur_replica::Request;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,27 +23,6 @@ pub(crate) struct InflightRequest {
     pub(crate) query: Option<Bytes>,
 }
 
-/// The record of one operation in a client's history.
-#[derive(Debug, Clone)]
-pub(crate) struct HistoryEntry {
-    pub(crate) id: OpId,
-    pub(crate) operation: Operation,
-    /// Its read level.
-    pub(crate) level: Freshness,
-    /// The client that passed on its token before this operation, and how many operations that client had done.
-    pub(crate) received_token: Option<(usize, usize)>,
-    /// Whether the client waited for the reply before continuing.
-    pub(crate) awaited: bool,
-    pub(crate) invoked: Time,
-    /// When the reply arrived, if it did, and from which machine.
-    pub(crate) returned: Option<Time>,
-    pub(crate) answered_by: ReplicaId,
-    pub(crate) answer: Bytes,
-    /// The query that was answered.
-    pub(crate) query: Bytes,
-}
-
-#[derive(Debug)]
 pub(crate) struct Client {
     /// Its number among the clients of all groups.
     pub(crate) index: usize,
@@ -68,8 +46,7 @@ pub(crate) struct Client {
     pub(crate) freshness: Freshness,
     /// The positions that it has read and written.
     pub(crate) token: ReadToken,
-    /// The last revision that it saw of each key.
-    pub(crate) seen_revisions: BTreeMap<u8, Revision>,
+    pub(crate) workload: Box<dyn Workload>,
     pub(crate) last_progress: Time,
 }
 
@@ -90,7 +67,14 @@ pub(crate) struct PendingOp {
 }
 
 impl Client {
-    pub(crate) fn new(index: usize, client: &schedule::Client, keys: u8, election: Duration, freshness: Freshness) -> Self {
+    pub(crate) fn new(
+        index: usize,
+        client: &schedule::Client,
+        workload: Box<dyn Workload>,
+        keys: u8,
+        election: Duration,
+        freshness: Freshness,
+    ) -> Self {
         let mut operations = client.operations.clone();
         // Every client ends with one more write and read, to exercise the healed system.
         for (number, act) in [(1 << 20, OperationKind::Put), (1 << 20 | 1, OperationKind::Get)] {
@@ -113,7 +97,7 @@ impl Client {
             attempts: 0,
             freshness,
             token: ReadToken::default(),
-            seen_revisions: BTreeMap::new(),
+            workload,
             last_progress: Time(0),
         }
     }
@@ -175,25 +159,5 @@ impl Client {
     pub(crate) fn session_of(&self, attempt: u32) -> Option<(SessionId, impl Iterator<Item = OpId>)> {
         self.command_of(attempt)?;
         Some((self.session?, self.history[self.session_start..].iter().map(|entry| entry.id)))
-    }
-}
-
-impl Client {
-    /// Records the key's revision from a reply, for the next compare-and-swap.
-    pub(crate) fn record_revision(&mut self, operation: &Operation, answer: &Bytes) {
-        use concur_kv::Reply as Kv;
-        let seen = match Kv::from_bytes(answer) {
-            Ok(Kv::Put(put)) => put.revision,
-            Ok(Kv::Read(Answer::Range(range))) if operation.act != OperationKind::GetAll => {
-                range.kvs.first().map_or(Revision(0), |kv| kv.mod_revision)
-            }
-            Ok(Kv::Txn(txn)) if operation.act == OperationKind::Swap => match txn.replies.first() {
-                Some(OpReply::Put(put)) => put.revision,
-                Some(OpReply::Range(range)) => range.kvs.first().map_or(Revision(0), |kv| kv.mod_revision),
-                _ => return,
-            },
-            _ => return,
-        };
-        self.seen_revisions.insert(operation.key, seen);
     }
 }

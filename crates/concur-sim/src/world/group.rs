@@ -1,39 +1,41 @@
-//! The state of one group: its part of the schedule, its membership, its clients and its ledger.
+//! The state of one group: its part of the schedule, its membership, its clients, its ledger and its checker.
 
 use crate::checkers::ledger::Ledger;
+use crate::kind::{Checker, Kind};
 use crate::schedule;
 use crate::schedule::{CLIENTS_MAX, Schedule};
 use crate::world::client::Client;
 use crate::world::operator::Operator;
 use crate::world::roster::Roster;
 use crate::world::stable_leader::StableLeader;
-use crate::world::watcher::Watcher;
 
 /// The state of a group that is independent of any one machine.
-#[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) spec: schedule::Group,
     pub(crate) roster: Roster,
     pub(crate) operator: Operator,
     pub(crate) clients: Vec<Client>,
     pub(crate) ledger: Ledger,
-    pub(crate) watcher: Watcher,
+    pub(crate) checker: Box<dyn Checker>,
+    /// The node and process run that the watching client is connected to.
+    pub(crate) watcher_connection: Option<(usize, u64)>,
     pub(crate) stable_leader: Option<StableLeader>,
 }
 
 impl Group {
     /// Creates the group with this index in the schedule.
-    pub(crate) fn new(group_index: usize, spec: schedule::Group, schedule: &Schedule) -> Self {
+    pub(crate) fn new(kind: &dyn Kind, group_index: usize, spec: schedule::Group, schedule: &Schedule) -> Self {
         let client = |(index, client)| {
             let index = group_index * CLIENTS_MAX + index;
-            Client::new(index, client, spec.keys, schedule.tuning.election, schedule.freshness(index))
+            Client::new(index, client, kind.workload(&spec), spec.keys, schedule.tuning.election, schedule.freshness(index))
         };
         Self {
             roster: Roster::new(schedule, &spec),
             operator: Operator::new(spec.wishes.len() + schedule.machines()),
             clients: spec.clients.iter().enumerate().map(client).collect(),
             ledger: Ledger::default(),
-            watcher: Watcher::new(),
+            checker: kind.checker(&spec),
+            watcher_connection: None,
             stable_leader: None,
             spec,
         }

@@ -57,7 +57,7 @@ impl Links {
     }
 
     /// Begins or ends an episode that loses, duplicates or delays messages.
-    pub(crate) fn message_faults(&mut self, episode: &Episode, on: bool) {
+    pub(crate) fn set_message_faults(&mut self, episode: &Episode, on: bool) {
         if on {
             self.message_faults.push(episode.clone());
         } else if let Some(index) = self.message_faults.iter().position(|other| other == episode) {

@@ -1,6 +1,6 @@
 //! One group on one machine: its durable state and, while a process runs, its replica.
 
-use crate::checkers::instrumented_store::InstrumentedStore;
+use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::world::engine_state::EngineState;
 use bytes::Bytes;
 use concur_core::{Change, Epoch, Frontier, ReplicaId, Ticket, Time};
@@ -70,7 +70,7 @@ impl LocalGroup {
 
 /// A running replica and its driver's state.
 pub(crate) struct RunningReplica {
-    pub(crate) replica: Replica<InstrumentedStore>,
+    pub(crate) replica: Replica<InstrumentedMachine>,
     /// Whether input was offered since its last step.
     has_input: bool,
     /// The tickets of the last appended record, and of the last record in the latest sync.
@@ -102,7 +102,7 @@ pub(crate) struct RunningReplica {
 impl RunningReplica {
     /// Wraps a replica that was recovered from `records_bytes` of records. The part of the log that it may need begins at `checkpoint_at`.
     pub(crate) fn new(
-        replica: Replica<InstrumentedStore>,
+        replica: Replica<InstrumentedMachine>,
         stored: Option<Arc<EngineState>>,
         records_bytes: u64,
         checkpoint_at: u64,

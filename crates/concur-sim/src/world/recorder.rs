@@ -1,7 +1,7 @@
 //! The state of a recording: undelivered observations, and the last recorded values, so that only changes are recorded.
 
+use crate::kind::OpId;
 use crate::observation::{MachineStatus, Observation, ReplicaView};
-use crate::requests::OpId;
 use bytes::Bytes;
 use concur_core::BatchId;
 use std::collections::BTreeMap;

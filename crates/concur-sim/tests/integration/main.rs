@@ -1,6 +1,7 @@
 //! Integration tests of the simulator, and of every registered protocol in it.
 
 mod conformance;
+mod counters;
 mod groups;
 mod latency;
 mod load;

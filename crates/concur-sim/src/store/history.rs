@@ -1,6 +1,6 @@
 //! Checks the clients' complete histories against the commands that the replicas applied.
 //!
-//! The [ledger](super::ledger) records the order in which conflicting commands were applied, and the prefix of that order that each read
+//! The [`History`] records the order in which conflicting commands were applied, and the prefix of that order that each read
 //! saw. The checker therefore need not search for an order. It checks five properties, each in nearly linear time:
 //! - Replaying the commands in that order on an empty store gives the replies that the clients received.
 //! - Every read, including a weak one, returns exactly the state at its position.
@@ -11,13 +11,12 @@
 //!
 //! A sample of the histories also goes to an independent checker that does not use positions: [`linearizability`](super::linearizability).
 
+use super::workload::{self, key};
 use super::{linearizability, read_levels};
-use crate::checkers::instrumented_store::{ChainId, key};
-use crate::checkers::ledger::{Ledger, Violation};
+use crate::checkers::ledger::Violation;
+use crate::kind::{ChainId, History, HistoryEntry};
 use crate::outcome::Verdict;
-use crate::requests;
 use crate::schedule::Group;
-use crate::world::client::{Client, HistoryEntry};
 use bytes::Bytes;
 use concur_core::{ApplyContext, Freshness, ReplicaId, StateMachine, Wire};
 use concur_kv::{Answer, Config, Kv, Ordering, Reply, Revision};
@@ -39,38 +38,31 @@ struct PositionedOp<'a> {
 /// The values of each key along its chain.
 type Versions = BTreeMap<u8, Vec<(u64, Option<(Bytes, Revision)>)>>;
 
-pub(crate) fn check(spec: &Group, seed: u64, ledger: &Ledger, clients: &[Client]) -> Verdict {
-    let entries: Vec<&HistoryEntry> = clients.iter().flat_map(|client| &client.history).collect();
-    let checked = check_ordered(ledger).and_then(|()| check_positions(spec, ledger, &entries));
-    if let Err(violation) = checked.and_then(|positions| read_levels::check(ledger, clients, &positions)) {
+pub(super) fn check(spec: &Group, history: &History<'_>) -> Verdict {
+    let entries: Vec<&HistoryEntry> = history.entries().collect();
+    if let Err(violation) = check_positions(spec, history, &entries).and_then(|positions| read_levels::check(history, &positions)) {
         return Verdict::Violated(violation);
     }
-    if seed.is_multiple_of(SEARCH_INTERVAL) { linearizability::check(spec, &entries) } else { Verdict::Valid }
+    if history.seed.is_multiple_of(SEARCH_INTERVAL) { linearizability::check(spec, &entries) } else { Verdict::Valid }
 }
 
-/// Checks the invariants of the apply order itself, independently of what clients observed.
-fn check_ordered(ledger: &Ledger) -> Result<(), Violation> {
-    ledger.decisions.check_ordered()?;
-    ledger.check_arrival_order()
-}
-
-fn check_positions(spec: &Group, ledger: &Ledger, entries: &[&HistoryEntry]) -> Result<read_levels::OpPositions, Violation> {
-    let versions = replay(spec, ledger)?;
+fn check_positions(spec: &Group, history: &History<'_>, entries: &[&HistoryEntry]) -> Result<read_levels::OpPositions, Violation> {
+    let versions = replay(spec, history)?;
     let mut positioned = Vec::with_capacity(entries.len());
     let mut eventual_reads = Vec::new();
     let mut all = read_levels::OpPositions::new();
     for &entry in entries {
         if entry.operation.act.is_read() {
-            let Some(positions) = check_read(spec, ledger, &versions, entry)? else { continue };
+            let Some(positions) = check_read(spec, history, &versions, entry)? else { continue };
             all.insert(entry.id, positions.clone());
             match entry.level {
                 Freshness::Strong => positioned.push(PositionedOp { entry, positions }),
-                Freshness::Eventual if !ledger.was_served_without_quorum(&entry.query) => {
+                Freshness::Eventual if !history.was_served_without_quorum(&entry.query) => {
                     eventual_reads.push(PositionedOp { entry, positions })
                 }
                 _ => {}
             }
-        } else if let Some(applied) = ledger.applied(entry.id) {
+        } else if let Some(applied) = history.applied_command(entry.id) {
             let positions: Vec<_> = applied.positions.iter().map(|&(chain, count)| (chain, 2 * count)).collect();
             all.insert(entry.id, positions.clone());
             positioned.push(PositionedOp { entry, positions });
@@ -90,10 +82,10 @@ fn check_positions(spec: &Group, ledger: &Ledger, entries: &[&HistoryEntry]) -> 
 }
 
 /// Replays all commands on an empty store and compares the replies.
-fn replay(spec: &Group, ledger: &Ledger) -> Result<Versions, Violation> {
+fn replay(spec: &Group, history: &History<'_>) -> Result<Versions, Violation> {
     let mut kv = Kv::new(Config { ordering: spec.ordering, ..Config::default() });
     let mut versions = Versions::new();
-    for applied in &ledger.applied {
+    for applied in history.applied_commands() {
         let reply = kv.apply(&applied.body, &ApplyContext { time_ms: 0 });
         if reply != applied.reply {
             let (first, now) = (Reply::from_bytes(&applied.reply), Reply::from_bytes(&reply));
@@ -120,7 +112,7 @@ fn chain_of(spec: &Group, number: u8) -> ChainId {
 /// Checks that a read returned the state at its position. Returns that position for each chain.
 fn check_read(
     spec: &Group,
-    ledger: &Ledger,
+    history: &History<'_>,
     versions: &Versions,
     entry: &HistoryEntry,
 ) -> Result<Option<Vec<(ChainId, ChainPosition)>>, Violation> {
@@ -130,13 +122,13 @@ fn check_read(
     let Ok(Reply::Read(Answer::Range(range))) = Reply::from_bytes(&entry.answer) else {
         return Err(Violation::new("read", format!("{} was answered with {:?}", entry.id, Reply::from_bytes(&entry.answer))));
     };
-    let Some(seen) = ledger.observed_chains(&entry.query) else {
+    let Some(seen) = history.observed_chains(&entry.query) else {
         return Err(Violation::new("read", format!("{} was answered, but no replica served its query", entry.id)));
     };
     let count = |chain: ChainId| seen.iter().find(|(id, _)| *id == chain).map_or(0, |&(_, count)| count);
     let mut positions = Vec::new();
     let mut expected = Vec::new();
-    for number in requests::keys(&entry.operation, spec.keys) {
+    for number in workload::keys(&entry.operation, spec.keys) {
         let chain = chain_of(spec, number);
         if !positions.iter().any(|(id, _)| *id == chain) {
             positions.push((chain, 2 * count(chain) + 1));

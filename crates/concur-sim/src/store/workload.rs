@@ -1,33 +1,69 @@
-//! Encodes client operations. Each has a unique encoding, so that applied commands can be traced back to their operations.
+//! The store's workload: it draws and encodes client operations, and decodes replies. Each operation has a unique encoding, so that applied
+//! commands can be traced back to their operations.
 
-use crate::checkers::instrumented_store::key;
+use crate::kind::{DrawnOperation, OpId, OperationMix, ReadQuery, Workload};
 use crate::schedule::{Operation, OperationKind};
 use bytes::Bytes;
-use concur_core::{Footprint, Span, Wire};
-use concur_kv::{Command, Compare, DeleteRange, Op, Put, Query, RangeQuery, Relation, Revision, Target, Txn};
+use concur_core::{Footprint, Rng, Span, Wire};
+use concur_kv::{Answer, Command, Compare, DeleteRange, Op, OpReply, Put, Query, RangeQuery, Relation, Reply, Revision, Target, Txn};
+use std::collections::BTreeMap;
 
-/// Identifies an operation in a run: its client, and its number at that client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct OpId {
-    pub(crate) client: u16,
-    pub(crate) number: u32,
+/// The workload of one client.
+#[derive(Default)]
+pub(super) struct StoreWorkload {
+    /// The last revision that the client saw of each key.
+    seen_revisions: BTreeMap<u8, Revision>,
 }
 
-impl std::fmt::Display for OpId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "c{}.{}", self.client, self.number)
+impl Workload for StoreWorkload {
+    fn command(&mut self, id: OpId, operation: &Operation, _rng: &mut Rng) -> Bytes {
+        command(id, operation, self.seen_revisions.get(&operation.key).copied().unwrap_or_default())
+    }
+
+    fn query(&self, id: OpId, attempt: u32, operation: &Operation, _rng: &mut Rng) -> ReadQuery {
+        ReadQuery { query: query(id, attempt, operation), footprint: footprint(operation) }
+    }
+
+    /// Records the key's revision from a reply, for the next compare-and-swap.
+    fn record_reply(&mut self, operation: &Operation, reply: &Bytes) {
+        let seen = match Reply::from_bytes(reply) {
+            Ok(Reply::Put(put)) => put.revision,
+            Ok(Reply::Read(Answer::Range(range))) if operation.act != OperationKind::GetAll => {
+                range.kvs.first().map_or(Revision(0), |kv| kv.mod_revision)
+            }
+            Ok(Reply::Txn(txn)) if operation.act == OperationKind::Swap => match txn.replies.first() {
+                Some(OpReply::Put(put)) => put.revision,
+                Some(OpReply::Range(range)) => range.kvs.first().map_or(Revision(0), |kv| kv.mod_revision),
+                _ => return,
+            },
+            _ => return,
+        };
+        self.seen_revisions.insert(operation.key, seen);
     }
 }
 
-impl OperationKind {
-    /// Whether it is a read.
-    pub(crate) fn is_read(self) -> bool {
-        matches!(self, OperationKind::Get | OperationKind::GetAll | OperationKind::Peek)
-    }
+pub(super) fn draw_operation(rng: &mut Rng, mix: &OperationMix) -> DrawnOperation {
+    use OperationKind::{Delete, Get, GetAll, Peek, Put, PutTwo, Swap};
+    let is_write = rng.below(100) < mix.write_percent;
+    let acts: &[OperationKind] = if is_write { &[Put, Put, Put, Put, Swap, Swap, PutTwo, Delete] } else { &[Get, Get, Get, GetAll, Peek] };
+    let act = acts[rng.below(acts.len() as u64) as usize];
+    let key = rng.below(u64::from(mix.keys)) as u8;
+    let padding = match act {
+        Put if mix.long_per_million == 0 => 100,
+        _ if rng.chance(mix.long_per_million) => rng.between(400, 1_500) as u16,
+        _ => 0,
+    };
+    DrawnOperation { act, key, padding }
+}
+
+/// The name of a key.
+pub(super) fn key(number: u8) -> Bytes {
+    const KEYS: [&[u8]; 9] = [b"k0", b"k1", b"k2", b"k3", b"k4", b"k5", b"k6", b"k7", b"k8"];
+    Bytes::from_static(KEYS[usize::from(number)])
 }
 
 /// The keys that an operation touches.
-pub(crate) fn keys(operation: &Operation, keys: u8) -> std::ops::Range<u8> {
+pub(super) fn keys(operation: &Operation, keys: u8) -> std::ops::Range<u8> {
     match operation.act {
         OperationKind::PutTwo => operation.key..operation.key + 2,
         OperationKind::GetAll => 0..keys + 1,
@@ -36,7 +72,7 @@ pub(crate) fn keys(operation: &Operation, keys: u8) -> std::ops::Range<u8> {
 }
 
 /// The command of a write operation. `seen` is the key's revision as the client last saw it, or 0.
-pub(crate) fn command(id: OpId, operation: &Operation, seen: Revision) -> Bytes {
+fn command(id: OpId, operation: &Operation, seen: Revision) -> Bytes {
     let value = Bytes::from(format!("{id}{:.<width$}", "", width = usize::from(operation.padding)));
     let put = |number: u8| Put { key: key(number), value: value.clone(), ..Put::default() };
     let compare = |relation, target| Compare { key: key(operation.key), range_end: Bytes::new(), relation, target };
@@ -67,7 +103,7 @@ pub(crate) fn command(id: OpId, operation: &Operation, seen: Revision) -> Bytes 
 }
 
 /// The query of a read operation. Its limit is too large to take effect, and encodes the attempt.
-pub(crate) fn query(id: OpId, attempt: u32, operation: &Operation) -> Bytes {
+fn query(id: OpId, attempt: u32, operation: &Operation) -> Bytes {
     let range_end = if operation.act == OperationKind::GetAll { Bytes::from_static(b"l") } else { Bytes::new() };
     let first = if operation.act == OperationKind::GetAll { key(0) } else { key(operation.key) };
     let limit = 1 + ((i64::from(id.client) << 40) | (i64::from(id.number) << 16) | i64::from(attempt & 0xffff)) + (1 << 56);
@@ -75,13 +111,20 @@ pub(crate) fn query(id: OpId, attempt: u32, operation: &Operation) -> Bytes {
 }
 
 /// The footprint of a read operation.
-pub(crate) fn footprint(operation: &Operation) -> Footprint {
+fn footprint(operation: &Operation) -> Footprint {
     match operation.act {
         OperationKind::GetAll => {
             Footprint::Spans { reads: vec![Span::Range { start: key(0), end: Bytes::from_static(b"l") }], writes: Vec::new() }
         }
         _ => Footprint::read(key(operation.key)),
     }
+}
+
+/// The value in the reply to a single-key read, without its padding.
+pub(crate) fn value_read(body: &Bytes) -> Option<String> {
+    let Ok(Reply::Read(Answer::Range(range))) = Reply::from_bytes(body) else { return None };
+    let [found] = &range.kvs[..] else { return None };
+    Some(String::from_utf8_lossy(&found.value).trim_end_matches('.').to_owned())
 }
 
 #[cfg(test)]

@@ -5,12 +5,11 @@
 //! unique, so a put with an unknown outcome can be omitted if no read saw its value. The search has a step budget, and reports an unknown
 //! verdict when that is exhausted.
 
-use crate::checkers::instrumented_store::key;
+use super::workload::{self, key};
 use crate::checkers::ledger::Violation;
+use crate::kind::HistoryEntry;
 use crate::outcome::Verdict;
-use crate::requests;
 use crate::schedule::{Group, OperationKind};
-use crate::world::client::HistoryEntry;
 use bytes::Bytes;
 use concur_core::{Freshness, Time, Wire};
 use concur_kv::{Answer, KeyValue, OpReply, Reply};
@@ -36,7 +35,7 @@ struct Op {
     returned: Option<Time>,
 }
 
-pub(crate) fn check(spec: &Group, events: &[&HistoryEntry]) -> Verdict {
+pub(super) fn check(spec: &Group, events: &[&HistoryEntry]) -> Verdict {
     for number in 0..=spec.keys {
         let ops = project(spec, events, number);
         match search(&ops) {
@@ -56,7 +55,7 @@ fn project(spec: &Group, events: &[&HistoryEntry], number: u8) -> Vec<Op> {
     let mut ops: Vec<Op> = Vec::new();
     let mut in_doubt: Vec<Op> = Vec::new();
     for event in events {
-        if event.level != Freshness::Strong || !requests::keys(&event.operation, spec.keys).contains(&number) {
+        if event.level != Freshness::Strong || !workload::keys(&event.operation, spec.keys).contains(&number) {
             continue;
         }
         let own_value = 1 + (u64::from(event.id.client) << 32 | u64::from(event.id.number));

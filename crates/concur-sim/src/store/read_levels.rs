@@ -9,11 +9,9 @@
 //! - `read-your-writes`: after the client's writes;
 //! - `bounded`: after every command that was acknowledged longer ago than the bound.
 
-use crate::checkers::history::ChainPosition;
-use crate::checkers::instrumented_store::ChainId;
-use crate::checkers::ledger::{Ledger, Violation};
-use crate::requests::OpId;
-use crate::world::client::{Client, HistoryEntry};
+use super::history::ChainPosition;
+use crate::checkers::ledger::Violation;
+use crate::kind::{ChainId, ClientHistory, History, HistoryEntry, OpId};
 use concur_core::{Freshness, Time};
 use std::collections::BTreeMap;
 
@@ -67,9 +65,9 @@ struct WriterPasts {
 }
 
 impl WriterPasts {
-    fn new(ledger: &Ledger) -> Self {
+    fn new(history: &History<'_>) -> Self {
         let mut writers = Self::default();
-        for command in &ledger.applied {
+        for command in history.applied_commands() {
             for &(chain, count) in &command.positions {
                 let ops = writers.chains.entry(chain).or_default();
                 assert_eq!(ops.len() as u64 + 1, count, "commands are recorded in chain order");
@@ -91,27 +89,28 @@ impl WriterPasts {
     }
 }
 
-pub(super) fn check(ledger: &Ledger, clients: &[Client], positions: &OpPositions) -> Result<(), Violation> {
-    check_tokens(ledger, clients, positions)?;
-    check_staleness_bounds(clients, positions)
+pub(super) fn check(history: &History<'_>, positions: &OpPositions) -> Result<(), Violation> {
+    check_tokens(history, positions)?;
+    check_staleness_bounds(&history.clients, positions)
 }
 
 /// Checks the token-based levels by visiting all invocations and responses in time order.
-fn check_tokens(ledger: &Ledger, clients: &[Client], positions: &OpPositions) -> Result<(), Violation> {
+fn check_tokens(history: &History<'_>, positions: &OpPositions) -> Result<(), Violation> {
+    let clients = &history.clients;
     let mut timeline: Vec<(Time, bool, usize, usize)> = Vec::new();
     for (index, client) in clients.iter().enumerate() {
-        for (number, entry) in client.history.iter().enumerate() {
+        for (number, entry) in client.entries.iter().enumerate() {
             timeline.push((entry.invoked, true, index, number));
             // A command that the client did not wait for is in no token.
             timeline.extend(entry.returned.filter(|_| entry.awaited).map(|at| (at, false, index, number)));
         }
     }
     timeline.sort_unstable();
-    let mut writers = WriterPasts::new(ledger);
+    let mut writers = WriterPasts::new(history);
     // Each client's causal past after each of its operations.
     let mut known: Vec<Vec<CausalPast>> = clients.iter().map(|_| vec![CausalPast::default()]).collect();
     for (_, is_invocation, index, number) in timeline {
-        let entry = &clients[index].history[number];
+        let entry = &clients[index].entries[number];
         if is_invocation {
             let mut past = known[index][number].clone();
             if let Some((source_client, after)) = entry.received_token {
@@ -148,8 +147,8 @@ fn check_tokens(ledger: &Ledger, clients: &[Client], positions: &OpPositions) ->
 
 /// Checks that a bounded read sees every command that was acknowledged longer ago than its bound. The clock that measured the bound may run
 /// 10% slow.
-fn check_staleness_bounds(clients: &[Client], positions: &OpPositions) -> Result<(), Violation> {
-    let events = || clients.iter().flat_map(|client| &client.history);
+fn check_staleness_bounds(clients: &[ClientHistory<'_>], positions: &OpPositions) -> Result<(), Violation> {
+    let events = || clients.iter().flat_map(|client| client.entries);
     let written = events().filter(|entry| !entry.operation.act.is_read());
     let mut acknowledged: Vec<(Time, &HistoryEntry)> = written.filter_map(|entry| Some((entry.returned?, entry))).collect();
     acknowledged.sort_unstable_by_key(|(at, entry)| (*at, entry.id));

@@ -1,0 +1,216 @@
+//! `InstrumentedMachine` wraps a state machine, maintains its [chains](super::chains), and records every command that it applies and every
+//! query that it serves.
+
+use crate::checkers::chains::{ApplyRecord, Chain, ChainId, MachineRecords, QueryRecord};
+use crate::hash::{mix, mix_u64};
+use crate::kind::{Kind, Machine, Ordering};
+use crate::schedule::Group;
+use bytes::Bytes;
+use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, StoredState, Wire};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The first byte of a chain's key in the stored state; the second is its id.
+const PREFIX: u8 = b'w';
+
+/// A kind's state machine with its chains and records.
+pub(crate) struct InstrumentedMachine {
+    inner: Box<dyn Machine>,
+    /// The key of each chain under per-key ordering; `None` under a total order.
+    chain_keys: Option<Vec<Bytes>>,
+    chains: BTreeMap<ChainId, Chain>,
+    dirty: Vec<ChainId>,
+    /// Whether to report the full state instead of the changes, like a state machine that keeps the default `changes`.
+    reports_full_state: bool,
+    records: RefCell<MachineRecords>,
+}
+
+impl InstrumentedMachine {
+    pub(crate) fn new(kind: &dyn Kind, spec: &Group, reports_full_state: bool) -> Self {
+        let chain_keys = (spec.ordering == Ordering::PerKey).then(|| (0..=spec.keys).map(|number| kind.key(number)).collect());
+        let inner = kind.machine(spec);
+        Self { inner, chain_keys, chains: BTreeMap::new(), dirty: Vec::new(), reports_full_state, records: RefCell::default() }
+    }
+
+    /// Moves the records since the last call to `into`.
+    pub(crate) fn take_records(&self, into: &mut MachineRecords) {
+        let mut records = self.records.borrow_mut();
+        into.applied.append(&mut records.applied);
+        into.queries.append(&mut records.queries);
+    }
+
+    /// The kind's state machine.
+    pub(crate) fn inner(&self) -> &dyn Machine {
+        self.inner.as_ref()
+    }
+
+    /// The current state of each chain.
+    pub(crate) fn chains(&self) -> &BTreeMap<ChainId, Chain> {
+        &self.chains
+    }
+
+    fn touched_chains(&self, command: &[u8]) -> Vec<ChainId> {
+        let Some(keys) = &self.chain_keys else { return vec![0] };
+        let footprint = self.inner.footprint(command);
+        let is_written = |key: &Bytes| match &footprint {
+            Footprint::Everything => true,
+            Footprint::Spans { writes, .. } => writes.iter().any(|span| span.contains(key)),
+        };
+        let touched: Vec<ChainId> = (0..).zip(keys).filter(|(_, key)| is_written(key)).map(|(id, _)| id).collect();
+        assert!(!touched.is_empty(), "a command must write a key that `Kind::key` names, but its footprint is {footprint:?}");
+        touched
+    }
+
+    fn extend_chain(&mut self, id: ChainId, body: &[u8], reply: &[u8]) -> Chain {
+        let chain = self.chains.entry(id).or_default();
+        chain.count += 1;
+        chain.hash = mix(mix(mix_u64(chain.hash, chain.count), body), reply);
+        let chain = *chain;
+        if !self.dirty.contains(&id) {
+            self.dirty.push(id);
+        }
+        chain
+    }
+
+    fn load_chains(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.chains.clear();
+        self.dirty.clear();
+        for (key, value) in entries {
+            let (count, hash) = Wire::from_bytes(&value)?;
+            self.chains.insert(key[1], Chain { count, hash });
+        }
+        Ok(())
+    }
+
+    fn chain_entry(&self, id: ChainId) -> (Bytes, Bytes) {
+        let chain = self.chains.get(&id).copied().unwrap_or_default();
+        (Bytes::copy_from_slice(&[PREFIX, id]), (chain.count, chain.hash).to_bytes())
+    }
+}
+
+impl StateMachine for InstrumentedMachine {
+    fn footprint(&self, command: &[u8]) -> Footprint {
+        self.inner.footprint(command)
+    }
+
+    fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes {
+        let reply = self.inner.apply(command, at);
+        let touched = self.touched_chains(command);
+        let chains = touched.into_iter().map(|id| (id, self.extend_chain(id, command, &reply))).collect();
+        let applied = ApplyRecord { chains, body: command.clone(), reply: reply.clone(), time_ms: at.time_ms };
+        self.records.borrow_mut().applied.push(applied);
+        reply
+    }
+
+    fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {
+        self.inner.preload_commands(commands);
+    }
+
+    fn elapse(&mut self, by_ms: u64) {
+        self.inner.elapse(by_ms);
+    }
+
+    fn awaits_time(&self) -> bool {
+        self.inner.awaits_time()
+    }
+
+    fn deadline_allowance_ms(&self) -> Option<u64> {
+        self.inner.deadline_allowance_ms()
+    }
+
+    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
+        self.inner.set_deadline_allowance_ms(allowance_ms);
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        let chains = self.chains.iter().map(|(&id, chain)| (id, chain.count)).collect();
+        self.records.borrow_mut().queries.push(QueryRecord { query: Bytes::copy_from_slice(query), chains });
+        self.inner.query(query)
+    }
+
+    fn changes(&mut self) -> Vec<Change> {
+        let mut changes = self.inner.changes();
+        changes.iter().for_each(|change| assert_not_reserved(&change.key));
+        if self.reports_full_state {
+            self.dirty.clear();
+            return Change::full_state(self.image());
+        }
+        for id in std::mem::take(&mut self.dirty) {
+            let (key, value) = self.chain_entry(id);
+            changes.push(Change { key, value: Some(value) });
+        }
+        changes
+    }
+
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        let mut inner = self.inner.image().inspect(|(key, _)| assert_not_reserved(key)).peekable();
+        let mut chains = self.chains.keys().map(|&id| self.chain_entry(id)).peekable();
+        Box::new(std::iter::from_fn(move || match chains.peek() {
+            Some((chain_key, _)) => inner.next_if(|(key, _)| key < chain_key).or_else(|| chains.next()),
+            None => inner.next(),
+        }))
+    }
+
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        let (chains, inner): (Vec<_>, Vec<_>) = entries.partition(|(key, _)| is_chain_key(key));
+        self.load_chains(chains)?;
+        self.inner.load(&mut inner.into_iter())
+    }
+
+    fn resume(&mut self, state: Arc<dyn StoredState>) -> Result<(), Corrupt> {
+        let mut chains = Vec::new();
+        state.scan(&[PREFIX], &mut |key, value| {
+            chains.extend(is_chain_key(key).then(|| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
+            true
+        })?;
+        self.load_chains(chains)?;
+        self.inner.resume_from(Arc::new(StateWithoutChains(state)))
+    }
+
+    fn index_changes(&mut self) -> Vec<Change> {
+        self.inner.index_changes()
+    }
+
+    fn stored_in(&mut self, state: Arc<dyn StoredState>) {
+        self.inner.stored_in(Arc::new(StateWithoutChains(state)));
+    }
+
+    fn digest(&self) -> u64 {
+        self.chains.iter().fold(self.inner.digest(), |hash, (&id, chain)| mix_u64(mix_u64(hash, u64::from(id)), chain.hash))
+    }
+}
+
+fn is_chain_key(key: &[u8]) -> bool {
+    matches!(key, [PREFIX, _])
+}
+
+fn assert_not_reserved(key: &Bytes) {
+    assert!(!is_chain_key(key), "the state machine stores the key {key:?}, which the simulator reserves");
+}
+
+/// The stored state of an [`InstrumentedMachine`] without its chain entries.
+#[derive(Debug)]
+struct StateWithoutChains(Arc<dyn StoredState>);
+
+impl StoredState for StateWithoutChains {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corrupt> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
+        self.0.scan(from, &mut |key, value| is_chain_key(key) || visit(key, value))
+    }
+
+    fn index(&self) -> Option<Arc<dyn StoredState>> {
+        self.0.index()
+    }
+
+    fn index_entries_min(&self) -> u64 {
+        self.0.index_entries_min()
+    }
+
+    fn cache_bytes_max(&self) -> usize {
+        self.0.cache_bytes_max()
+    }
+}

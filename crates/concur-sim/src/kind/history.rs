@@ -1,0 +1,84 @@
+//! `History` is what a group's clients observed in a run, together with what its replicas applied.
+
+use crate::checkers::chains::ChainId;
+use crate::checkers::ledger::{AppliedCommand, Ledger};
+use crate::kind::workload::OpId;
+use crate::schedule::Operation;
+use bytes::Bytes;
+use concur_core::{Freshness, ReplicaId, Time};
+
+/// The complete history of one group.
+///
+/// It includes the order in which commands were applied and the prefix of that order that each read saw, so a checker can replay the
+/// commands on a model instead of searching for an order.
+#[derive(Debug)]
+pub struct History<'a> {
+    /// The run's seed.
+    pub seed: u64,
+    /// The group's clients.
+    pub clients: Vec<ClientHistory<'a>>,
+    pub(crate) ledger: &'a Ledger,
+}
+
+impl<'a> History<'a> {
+    /// The operations of all clients, client by client.
+    pub fn entries(&self) -> impl Iterator<Item = &'a HistoryEntry> {
+        self.clients.iter().flat_map(|client| client.entries)
+    }
+
+    /// The applied commands, in an order that agrees with every chain.
+    pub fn applied_commands(&self) -> &'a [AppliedCommand] {
+        &self.ledger.applied
+    }
+
+    /// The command of an operation, if it was applied.
+    pub fn applied_command(&self, op: OpId) -> Option<&'a AppliedCommand> {
+        self.ledger.applied_command(op)
+    }
+
+    /// The length of each non-empty chain when a query was served; `None` if no replica served it.
+    pub fn observed_chains(&self, query: &Bytes) -> Option<&'a [(ChainId, u64)]> {
+        self.ledger.observed_chains(query)
+    }
+
+    /// Whether a query was served without a quorum. Its state may then be older than one that the member served before its restart.
+    pub fn was_served_without_quorum(&self, query: &Bytes) -> bool {
+        self.ledger.was_served_without_quorum(query)
+    }
+}
+
+/// The history of one client.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct ClientHistory<'a> {
+    /// The level of its weak reads.
+    pub freshness: Freshness,
+    /// Its operations, in the order in which they began.
+    pub entries: &'a [HistoryEntry],
+}
+
+/// The record of one operation in a client's history.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct HistoryEntry {
+    /// Its id.
+    pub id: OpId,
+    /// The operation in the schedule.
+    pub operation: Operation,
+    /// Its read level.
+    pub level: Freshness,
+    /// The index of the client that passed on its token before this operation, and how many operations that client had done.
+    pub received_token: Option<(usize, usize)>,
+    /// Whether the client waited for the reply before continuing.
+    pub awaited: bool,
+    /// When it began.
+    pub invoked: Time,
+    /// When the reply arrived; `None` if the outcome is unknown.
+    pub returned: Option<Time>,
+    /// The machine that replied.
+    pub answered_by: ReplicaId,
+    /// The reply.
+    pub answer: Bytes,
+    /// The query that was answered, if it is a read.
+    pub query: Bytes,
+}

@@ -1,0 +1,120 @@
+//! `CheckedStore` wraps the key-value store. It hashes each command's changes for the watch checker, and checks every restart from the
+//! stored state against a full load.
+
+use crate::hash::mix;
+use crate::kind::Machine;
+use bytes::Bytes;
+use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, StoredState};
+use concur_kv::{Config, Kv, Ordering, Query, Record, Revision};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// A hash of the changes of each revision that one command created.
+type RevisionHashes = Vec<(Revision, u64)>;
+
+pub(super) struct CheckedStore {
+    kv: Kv,
+    /// The changes of each applied command that the checker has not seen yet.
+    unchecked: RefCell<VecDeque<RevisionHashes>>,
+}
+
+/// A hash of a revision's changes.
+pub(super) fn hash_of(records: &[Record]) -> u64 {
+    records.iter().fold(0, |hash, record| mix(hash, record.as_ref()))
+}
+
+impl CheckedStore {
+    pub(super) fn new(ordering: Ordering) -> Self {
+        Self { kv: Kv::new(Config { ordering, ..Config::default() }), unchecked: RefCell::default() }
+    }
+
+    pub(super) fn of(machine: &dyn Machine) -> &Self {
+        machine.downcast_ref().expect("the store's checker gets the store's machine")
+    }
+
+    pub(super) fn kv(&self) -> &Kv {
+        &self.kv
+    }
+
+    /// Removes and returns the changes of the oldest unchecked command.
+    pub(super) fn take_oldest_changes(&self) -> RevisionHashes {
+        self.unchecked.borrow_mut().pop_front().expect("each applied command is checked once")
+    }
+}
+
+impl StateMachine for CheckedStore {
+    fn footprint(&self, command: &[u8]) -> Footprint {
+        self.kv.footprint(command)
+    }
+
+    fn apply(&mut self, command: &Bytes, at: &ApplyContext) -> Bytes {
+        let reply = self.kv.apply(command, at);
+        let changes = self.kv.applied().chunk_by(|a, b| a.revision() == b.revision());
+        self.unchecked.get_mut().push_back(changes.map(|records| (records[0].revision(), hash_of(records))).collect());
+        reply
+    }
+
+    fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {
+        self.kv.preload_commands(commands);
+    }
+
+    fn elapse(&mut self, by_ms: u64) {
+        self.kv.elapse(by_ms);
+    }
+
+    fn awaits_time(&self) -> bool {
+        self.kv.awaits_time()
+    }
+
+    fn deadline_allowance_ms(&self) -> Option<u64> {
+        self.kv.deadline_allowance_ms()
+    }
+
+    fn set_deadline_allowance_ms(&mut self, allowance_ms: u64) {
+        self.kv.set_deadline_allowance_ms(allowance_ms);
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.kv.query(query)
+    }
+
+    fn changes(&mut self) -> Vec<Change> {
+        StateMachine::changes(&mut self.kv)
+    }
+
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        StateMachine::image(&self.kv)
+    }
+
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.kv.load(entries)
+    }
+
+    /// Also loads the whole stored state, and checks that both ways give the same store.
+    fn resume(&mut self, state: Arc<dyn StoredState>) -> Result<(), Corrupt> {
+        let mut entries = Vec::new();
+        state.scan(&[], &mut |key, value| {
+            entries.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            true
+        })?;
+        self.kv.load(&mut entries.into_iter())?;
+        let loaded = (self.kv.digest(), self.kv.answer(&Query::Status));
+        self.kv.resume(state)?;
+        assert_eq!(self.kv.started_from_index().err(), None, "a store accepts the index that it wrote");
+        assert_eq!((self.kv.digest(), self.kv.answer(&Query::Status)), loaded, "a resumed store equals a fully loaded one");
+        Ok(())
+    }
+
+    fn index_changes(&mut self) -> Vec<Change> {
+        self.kv.index_changes()
+    }
+
+    fn stored_in(&mut self, state: Arc<dyn StoredState>) {
+        self.kv.stored_in(state);
+    }
+
+    fn digest(&self) -> u64 {
+        self.kv.digest()
+    }
+}

@@ -1,0 +1,82 @@
+//! The key-value store's [`Kind`]: its state machine, its workload and its checkers.
+//!
+//! The rest of the fault simulator does not use `concur_kv`. It takes [`Ordering`] from here, because schedules have fields of that type.
+
+mod history;
+mod linearizability;
+mod machine;
+mod read_levels;
+mod watch;
+mod workload;
+
+pub use concur_kv::Ordering;
+pub(crate) use workload::value_read;
+
+use crate::checkers::ledger::Violation;
+use crate::kind::{Checker, DrawnOperation, History, Kind, Machine, OperationMix, Workload};
+use crate::outcome::Verdict;
+use crate::schedule::Group;
+use bytes::Bytes;
+use concur_core::Rng;
+use machine::CheckedStore;
+use watch::WatchChecker;
+use workload::StoreWorkload;
+
+/// The key-value store. Its checker verifies linearizability, every read level and watches.
+#[derive(Debug, Clone, Copy)]
+pub struct StoreKind;
+
+impl Kind for StoreKind {
+    fn name(&self) -> &'static str {
+        "store"
+    }
+
+    fn machine(&self, group: &Group) -> Box<dyn Machine> {
+        Box::new(CheckedStore::new(group.ordering))
+    }
+
+    fn key(&self, number: u8) -> Bytes {
+        workload::key(number)
+    }
+
+    fn draw_operation(&self, rng: &mut Rng, mix: &OperationMix) -> DrawnOperation {
+        workload::draw_operation(rng, mix)
+    }
+
+    fn workload(&self, _group: &Group) -> Box<dyn Workload> {
+        Box::new(StoreWorkload::default())
+    }
+
+    fn checker(&self, group: &Group) -> Box<dyn Checker> {
+        Box::new(StoreChecker { spec: group.clone(), watch: (group.ordering == Ordering::Total).then(WatchChecker::new) })
+    }
+}
+
+struct StoreChecker {
+    spec: Group,
+    /// `None` with per-key ordering, where the store has no history to watch.
+    watch: Option<WatchChecker>,
+}
+
+impl Checker for StoreChecker {
+    fn check_history(&self, history: &History<'_>) -> Verdict {
+        history::check(&self.spec, history)
+    }
+
+    fn recovery_coverage(&self, machine: &dyn Machine) -> Option<&'static str> {
+        (CheckedStore::of(machine).kv().started_from_index() == Ok(true)).then_some("restarted from the stored index")
+    }
+
+    fn check_applied(&mut self, node: usize, machine: &dyn Machine) -> Result<(), Violation> {
+        let changes = CheckedStore::of(machine).take_oldest_changes();
+        self.watch.as_mut().map_or(Ok(()), |watch| watch.record_changes(node, &changes))
+    }
+
+    fn check_watch(&mut self, node: usize, machine: &dyn Machine) -> Result<(), Violation> {
+        self.watch.as_mut().map_or(Ok(()), |watch| watch.deliver_revisions(node, CheckedStore::of(machine).kv()))
+    }
+
+    fn check_converged(&mut self, machines: &[(usize, &dyn Machine)]) -> Result<(), Violation> {
+        self.watch.as_mut().map_or(Ok(()), |watch| watch.drain(machines))
+    }
+}

@@ -1,0 +1,195 @@
+//! A second kind of state machine: independent counters, with their own workload and checker.
+
+use bytes::Bytes;
+use concur_core::{ApplyContext, Corrupt, Footprint, Freshness, Rng, StateMachine, Wire};
+use concur_sim::kind::{Checker, DrawnOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
+use concur_sim::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A deliberate mistake in the state machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Defect {
+    /// Every replica makes the same mistake, so only the kind's checker can find it.
+    WrapsAround,
+    /// Loading a stored state loses the counters, so replicas diverge.
+    ForgetsOnLoad,
+}
+
+/// A request: the counter, the amount to add, and the client, operation and attempt that make its bytes unique.
+type Request = (u8, u64, (u64, u64, u64));
+
+fn encode(id: OpId, attempt: u32, counter: u8, amount: u64) -> Bytes {
+    let request: Request = (counter, amount, (id.client.into(), id.number.into(), attempt.into()));
+    request.to_bytes()
+}
+
+fn decode(request: &[u8]) -> (u8, u64) {
+    let (counter, amount, _) = Request::from_bytes(&Bytes::copy_from_slice(request)).expect("the workload encoded it");
+    (counter, amount)
+}
+
+fn key(counter: u8) -> Bytes {
+    // These keys sort after the simulator's own entries in the stored state; the store's sort before them.
+    Bytes::copy_from_slice(&[b'x', counter])
+}
+
+/// The state machine. A command adds to one counter and replies with the sum.
+struct Counters {
+    sums: BTreeMap<u8, u64>,
+    defect: Option<Defect>,
+}
+
+impl StateMachine for Counters {
+    fn footprint(&self, command: &[u8]) -> Footprint {
+        Footprint::write(key(decode(command).0))
+    }
+
+    fn apply(&mut self, command: &Bytes, _at: &ApplyContext) -> Bytes {
+        let (counter, amount) = decode(command);
+        let sum = self.sums.entry(counter).or_default();
+        *sum += amount;
+        if self.defect == Some(Defect::WrapsAround) {
+            *sum %= 256;
+        }
+        sum.to_bytes()
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.sums.get(&decode(query).0).copied().unwrap_or_default().to_bytes()
+    }
+
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        Box::new(self.sums.iter().map(|(&counter, sum)| (key(counter), sum.to_bytes())))
+    }
+
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.sums = entries.map(|(key, sum)| Ok((key[1], u64::from_bytes(&sum)?))).collect::<Result<_, Corrupt>>()?;
+        if self.defect == Some(Defect::ForgetsOnLoad) {
+            self.sums.clear();
+        }
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.sums.iter().fold(0, |hash, (&counter, sum)| hash.wrapping_mul(1_000_003) ^ sum << 8 ^ u64::from(counter))
+    }
+}
+
+struct CountersKind(Option<Defect>);
+
+impl Kind for CountersKind {
+    fn name(&self) -> &'static str {
+        "counters"
+    }
+
+    fn machine(&self, _group: &Group) -> Box<dyn Machine> {
+        Box::new(Counters { sums: BTreeMap::new(), defect: self.0 })
+    }
+
+    fn key(&self, number: u8) -> Bytes {
+        key(number)
+    }
+
+    fn draw_operation(&self, rng: &mut Rng, mix: &OperationMix) -> DrawnOperation {
+        let act = if rng.below(100) < mix.write_percent { OperationKind::Put } else { OperationKind::Get };
+        DrawnOperation { act, key: rng.below(mix.keys.into()) as u8, padding: 0 }
+    }
+
+    fn workload(&self, _group: &Group) -> Box<dyn Workload> {
+        Box::new(Additions)
+    }
+
+    fn checker(&self, _group: &Group) -> Box<dyn Checker> {
+        Box::new(SumChecker)
+    }
+}
+
+struct Additions;
+
+impl Workload for Additions {
+    fn command(&mut self, id: OpId, operation: &Operation, rng: &mut Rng) -> Bytes {
+        encode(id, 0, operation.key, rng.between(1, 200))
+    }
+
+    fn query(&self, id: OpId, attempt: u32, operation: &Operation, _rng: &mut Rng) -> ReadQuery {
+        ReadQuery { query: encode(id, attempt, operation.key, 0), footprint: Footprint::read(key(operation.key)) }
+    }
+}
+
+/// Checks that each reply is a sum that its counter had, and that no strong operation sees less than one that completed before it began.
+struct SumChecker;
+
+impl Checker for SumChecker {
+    fn check_history(&self, history: &History<'_>) -> Verdict {
+        let violated = |invariant, message: String| Verdict::Violated(Violation::new(invariant, message));
+        let mut sums: BTreeMap<u8, Vec<u64>> = BTreeMap::new();
+        for command in history.applied_commands() {
+            let (counter, amount) = decode(&command.body);
+            let sums = sums.entry(counter).or_default();
+            let expected = sums.last().unwrap_or(&0) + amount;
+            if command.reply != expected.to_bytes() {
+                return violated("sum", format!("{} should have returned {expected}", command.op));
+            }
+            sums.push(expected);
+        }
+        let answered = history.entries().filter(|entry| entry.returned.is_some());
+        let answered: Vec<_> = answered.map(|entry| (entry, u64::from_bytes(&entry.answer).expect("a reply is a sum"))).collect();
+        for &(entry, sum) in &answered {
+            if sum != 0 && !sums.get(&entry.operation.key).is_some_and(|sums| sums.contains(&sum)) {
+                return violated("sum", format!("{} returned {sum}, which its counter never held", entry.id));
+            }
+            let mut earlier =
+                answered.iter().filter(|(other, _)| other.operation.key == entry.operation.key && other.returned < Some(entry.invoked));
+            if entry.level == Freshness::Strong
+                && let Some((other, larger)) = earlier.find(|&&(_, other_sum)| other_sum > sum)
+            {
+                return violated("stale sum", format!("{} returned {sum} after {} had returned {larger}", entry.id, other.id));
+            }
+        }
+        Verdict::Valid
+    }
+}
+
+fn options(strategy: &str) -> Options {
+    Options { replicas: Some(3), ..Options::new(concur_decision::find(strategy).expect("the strategy is registered")) }
+}
+
+#[test]
+fn counters_pass_under_faults() {
+    for (strategy, ordering, groups) in [("raft", Ordering::Total, 2), ("epaxos", Ordering::Total, 1), ("epaxos", Ordering::PerKey, 1)] {
+        let options = Options { ordering: Some(ordering), groups, ..options(strategy) };
+        let config = SweepConfig { twice_every: 4, ..SweepConfig::new(options, 0, 6) };
+        let result = Simulator::new(&CountersKind(None)).sweep(&config, |_| {});
+        assert!(result.failures.is_empty(), "{:?}", result.failures);
+        assert!(result.completed >= 6 * 100, "{strategy} completed only {} operations", result.completed);
+        for counter in ["restarted from records", "state installed", "message lost"] {
+            assert!(result.coverage.met.contains_key(counter), "no seed of {strategy} covered: {counter}");
+        }
+    }
+}
+
+#[test]
+fn checker_of_a_kind_reports_wrong_replies() {
+    let simulator = Simulator::new(&CountersKind(Some(Defect::WrapsAround)));
+    let failures = simulator.sweep(&SweepConfig::new(options("raft"), 0, 1), |_| {}).failures;
+    assert_eq!(failures.iter().map(|failure| Some(failure.violation.as_ref()?.kind)).collect::<Vec<_>>(), [Some("sum")]);
+    assert_eq!(failures[0].replay, "Simulator::check of counters, with the flags --strategy raft --seed 0 --replicas 3");
+}
+
+#[test]
+fn failing_run_of_a_kind_shrinks() {
+    let simulator = Simulator::new(&CountersKind(Some(Defect::WrapsAround)));
+    let schedule = simulator.draw(&Options { faults: Vec::new(), ..options("raft") }, 0);
+    let shrunk = simulator.shrink(&schedule, Duration::from_secs(60)).expect("the run fails");
+    assert!(matches!(&shrunk.outcome.verdict, Verdict::Violated(violation) if violation.kind == "sum"), "{:?}", shrunk.outcome.verdict);
+    assert!(shrunk.schedule.operations() < schedule.operations() / 4, "{}", shrunk.schedule);
+}
+
+#[test]
+fn simulator_reports_diverging_replicas_of_any_kind() {
+    let config = SweepConfig { failures_max: 1, threads: 1, ..SweepConfig::new(options("raft"), 0, 6) };
+    let failures = Simulator::new(&CountersKind(Some(Defect::ForgetsOnLoad))).sweep(&config, |_| {}).failures;
+    let invariant = failures.first().and_then(|failure| failure.violation.as_ref()).map(|violation| violation.kind);
+    assert!(matches!(invariant, Some("order" | "state")), "{failures:?}");
+}
