@@ -13,7 +13,6 @@
 //! [`NodeOptions`] holds the options of all these parts, and [`ClientFrontend`] serves both APIs on the same ports. The `offline` module
 //! works on the files of a node that is not running. Without the `serve` feature there are no frontends.
 
-mod aliases;
 #[cfg(feature = "serve")]
 mod client_frontend;
 

@@ -1,6 +1,6 @@
 //! Hidden aliases that keep released names working. New code uses the names that they refer to.
 
-use crate::handle::{Answer, Consistency, Handle, Refused, Session, SnapshotSource, Stamp};
+use super::{Answer, Consistency, Handle, Refused, Session, SnapshotSource, Stamp};
 use concur_core::{Footprint, StateMachine};
 use std::time::Duration;
 
