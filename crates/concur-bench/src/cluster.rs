@@ -447,7 +447,8 @@ mod tests {
 
     #[test]
     fn early_exit_is_reported_and_data_is_removed() {
-        let dir = std::env::temp_dir().join(format!("concur-bench-test-{}", std::process::id()));
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("cluster");
         let system = SystemUnderTest {
             name: "failing".into(),
             binary: "sh".into(),

@@ -1,7 +1,5 @@
 //! Commands that inspect system files: `concur validate`, `concur explain` and `concur config explain`.
 
-pub(crate) mod values;
-
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{OutputArgs, Table};
 pub(crate) use crate::text_file::read;
@@ -10,7 +8,6 @@ use concur::{Document, Finding, Location, Prediction, System};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Validate a system file, and predict its latencies and fault tolerance
 #[derive(Debug, Args)]
@@ -25,54 +22,10 @@ impl Validate {
     pub(crate) fn run(self) -> Outcome {
         let document = Document::read(&read(&self.file)?);
         let (findings, prediction) = (document.findings(), document.prediction());
-        let value = json!({
-            "valid": !document.is_invalid(),
-            "findings": findings.iter().map(finding_json).collect::<Vec<_>>(),
-            "prediction": prediction.as_ref().map(prediction_json),
-        });
+        let value = json!({ "valid": !document.is_invalid(), "findings": findings, "prediction": prediction });
         self.output.print(&value, |_| validate_text(findings, prediction.as_ref()))?;
         if document.is_invalid() { Err(Failure::silent(Exit::Invalid)) } else { Ok(()) }
     }
-}
-
-fn location_json(place: Option<Location>) -> Value {
-    place.map_or(Value::Null, |place| json!({ "line": place.line, "column": place.column }))
-}
-
-fn finding_json(finding: &Finding) -> Value {
-    json!({
-        "code": finding.code,
-        "severity": finding.severity.to_string(),
-        "field": finding.field,
-        "place": location_json(finding.place),
-        "what": finding.what,
-        "why": finding.why,
-        "do": finding.fix,
-    })
-}
-
-fn prediction_json(prediction: &Prediction) -> Value {
-    let millis = |duration: Duration| duration.as_secs_f64() * 1e3;
-    let latency = |latency: &concur::Latency| {
-        json!({
-            "region": latency.region,
-            "member": latency.member,
-            "write_ms": millis(latency.usual),
-            "collided_write_ms": millis(latency.collided),
-        })
-    };
-    json!({
-        "voters": prediction.voters,
-        "quorum": prediction.quorum,
-        "failures_survived": prediction.failures_survived,
-        "regions_survived": prediction.regions_survived,
-        "regions_needed": prediction.regions_needed,
-    "namespaces_needing": prediction.namespaces_needing.iter().cloned().collect::<std::collections::BTreeMap<_, _>>(),
-        "leader": prediction.leader,
-        "leader_preferred": prediction.leader_preferred,
-    "round_trips": prediction.source.map(|source| source.to_string()),
-        "latencies": prediction.latencies.iter().map(latency).collect::<Vec<_>>(),
-    })
 }
 
 fn validate_text(findings: &[Finding], prediction: Option<&Prediction>) -> String {
@@ -228,7 +181,7 @@ impl ConfigExplain {
             None => settings_from_system(&System::default(), |_| None, ""),
         };
         collect_env_settings(root_command, &mut settings);
-        let value = |s: &Setting| json!({ "name": s.field, "value": s.value, "from": s.source, "place": location_json(s.location) });
+        let value = |s: &Setting| json!({ "name": s.field, "value": s.value, "from": s.source, "place": s.location });
         self.output.print(&Value::Array(settings.iter().map(value).collect()), |_| settings_text(&settings))
     }
 }
@@ -254,12 +207,12 @@ fn settings_from_file(file: &Path) -> Outcome<Vec<Setting>> {
 }
 
 fn settings_from_system(system: &System, place: impl Fn(&str) -> Option<Location>, file: &str) -> Vec<Setting> {
-    let setting = |(field, value): (String, String)| {
+    let setting = |concur::Setting { path: field, value, .. }| {
         let location = place(&field);
         let from = if location.is_some() { file } else { "default" };
         Setting { field, value, source: from.into(), location }
     };
-    values::values(system).into_iter().map(setting).collect()
+    system.settings().into_iter().map(setting).collect()
 }
 
 /// Appends every environment variable that is set and corresponds to a flag.

@@ -1,7 +1,6 @@
 //! Tests that the commands, keys, flags and system files in the documentation match the code.
 
 use crate::Cli;
-use crate::config::values::values;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use concur::{Document, System};
@@ -137,12 +136,12 @@ fn every_key_and_default_is_documented() {
     // This example uses every kind of list entry.
     let example = split_fenced_blocks(&text).0.into_iter().find(|(_, block)| block.starts_with("# regions.toml")).unwrap().1;
     let system = System::from_toml(&format!("{example}\n[quorums]\naccept = 2\n")).unwrap();
-    for (field, _) in values(&system).into_iter().chain(values(&System::default())) {
-        let mut field: String = field.chars().filter(|c| !"[]0123456789".contains(*c)).collect();
+    for setting in system.settings().into_iter().chain(System::default().settings()) {
+        let mut field: String = setting.path.chars().filter(|c| !"[]0123456789".contains(*c)).collect();
         if let Some(rest) = field.strip_prefix("regions.") {
             field = format!("regions.NAME.{}", rest.split_once('.').unwrap().1);
         }
-        assert!(keys.iter().any(|(key, _)| *key == field), "docs/configuration.md lacks {field}");
+        assert!(keys.iter().any(|(key, _)| *key == field), "docs/configuration.md lacks {field}: {}", setting.description);
     }
     let mut tables = BTreeMap::<&str, BTreeSet<String>>::new();
     for (key, default) in keys.iter().filter(|(key, _)| !["members.", "namespace.", "regions."].iter().any(|list| key.starts_with(list))) {

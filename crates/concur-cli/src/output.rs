@@ -32,7 +32,7 @@ impl OutputArgs {
             Format::Table => text(false),
             Format::Wide => text(true),
             Format::Json => format!("{value:#}\n"),
-            Format::Yaml => to_yaml(value),
+            Format::Yaml => to_yaml(value)?,
         })
     }
 
@@ -40,7 +40,7 @@ impl OutputArgs {
     pub(crate) fn print_stream_item(&self, value: &Value, text: impl FnOnce(bool) -> String) -> Outcome {
         match self.format {
             Format::Json => write(format!("{value}\n")),
-            Format::Yaml => write(format!("---\n{}", to_yaml(value))),
+            Format::Yaml => write(format!("---\n{}", to_yaml(value)?)),
             _ => self.print(value, text),
         }
     }
@@ -122,51 +122,11 @@ fn base64(bytes: &[u8]) -> String {
     text
 }
 
-/// Formats a value as YAML. Strings are quoted as in JSON, which YAML accepts.
-fn to_yaml(value: &Value) -> String {
-    let mut text = String::new();
-    write_yaml(value, 0, &mut text);
-    text
-}
-
-fn write_yaml(value: &Value, depth: usize, out: &mut String) {
-    match value {
-        Value::Object(fields) if !fields.is_empty() => {
-            for (i, (name, field)) in fields.iter().enumerate() {
-                indent(if i == 0 { 0 } else { depth }, out);
-                let _ = write!(out, "{name}:");
-                write_yaml_field(field, depth, out);
-            }
-        }
-        Value::Array(items) if !items.is_empty() => {
-            for (i, item) in items.iter().enumerate() {
-                indent(if i == 0 { 0 } else { depth }, out);
-                out.push_str("- ");
-                write_yaml(item, depth + 1, out);
-            }
-        }
-        scalar => {
-            let _ = writeln!(out, "{scalar}");
-        }
-    }
-}
-
-/// Writes a field's value: scalars and empty collections on the same line, other collections indented below.
-fn write_yaml_field(value: &Value, depth: usize, out: &mut String) {
-    let is_nested =
-        matches!(value, Value::Object(fields) if !fields.is_empty()) || matches!(value, Value::Array(items) if !items.is_empty());
-    if is_nested {
-        out.push('\n');
-        indent(depth + 1, out);
-        write_yaml(value, depth + 1, out);
-    } else {
-        out.push(' ');
-        write_yaml(value, depth, out);
-    }
-}
-
-fn indent(depth: usize, out: &mut String) {
-    (0..depth).for_each(|_| out.push_str("  "));
+/// Formats a value as YAML. Every string is quoted, so that no reader takes it for a number, a boolean or null.
+fn to_yaml(value: &Value) -> Outcome<String> {
+    let options = serde_saphyr::ser_options! { quote_all: true, compact_list_indent: false };
+    serde_saphyr::to_string_with_options(value, options)
+        .map_err(|error| Failure::new(Exit::Failure, format!("cannot format YAML: {error}")))
 }
 
 #[cfg(test)]
@@ -177,8 +137,20 @@ mod tests {
     #[test]
     fn yaml_nests_as_json_does() {
         let value = json!([{"name": "n1", "voters": [1, 2], "lists": [[1], []]}, {"none": null, "empty": {}}]);
-        let expected = "- name: \"n1\"\n  voters:\n    - 1\n    - 2\n  lists:\n    - - 1\n    - []\n- none: null\n  empty: {}\n";
-        assert_eq!(to_yaml(&value), expected);
+        let expected = "- name: 'n1'\n  voters:\n    - 1\n    - 2\n  lists:\n    - - 1\n    - []\n- none: null\n  empty: {}\n";
+        assert_eq!(to_yaml(&value).unwrap(), expected);
+    }
+
+    #[test]
+    fn yaml_parses_to_the_same_data() {
+        let scalars = ["no", "on", "1e3", "0x1f", "1:30", "null", "~", "", "2001-01-01", ".inf", "<<", "---"];
+        let syntax =
+            [" a ", "a: b #c", "- a", "it's \"x\" \\", "a\nb\n", "\0\t\r\x1b\x7f", "\u{85}", "\u{2028}", "\u{feff}", "\u{ffff}", "é🦀"];
+        let texts = || scalars.iter().chain(&syntax).map(|text| (*text).to_owned()).chain(["long text ".repeat(50)]);
+        let keys: Map<String, Value> = texts().map(|text| (text.clone(), text.into())).collect();
+        let value = json!({ "texts": texts().collect::<Vec<_>>(), "keys": keys, "numbers": [u64::MAX, -1, 160.0, 1e-7, 1e300] });
+        let yaml = to_yaml(&value).unwrap();
+        assert_eq!(serde_saphyr::from_str::<Value>(&yaml).unwrap(), value, "{yaml}");
     }
 
     #[test]

@@ -21,6 +21,8 @@ mod quorum;
 mod range_set;
 mod read_level;
 mod read_token;
+#[cfg(feature = "serde")]
+mod serialize;
 mod state_machine;
 mod stored_state;
 mod time;

@@ -4,9 +4,10 @@ use concur::{DecisionMaking, Order};
 use concur_core::{Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 
 /// A possible system.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub struct Candidate {
     /// The consensus protocol.
+    #[serde(serialize_with = "serialize_as_name")]
     pub strategy: DecisionMaking,
     /// The region of each replica, as its index among the [places](crate::Places), in ascending order.
     pub replicas: Vec<usize>,
@@ -16,6 +17,10 @@ pub struct Candidate {
     pub quorums: Option<(usize, usize, usize)>,
     /// Whether writes are ordered totally or per key.
     pub order: Order,
+}
+
+fn serialize_as_name<S: serde::Serializer>(strategy: &DecisionMaking, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(strategy.0.traits.name)
 }
 
 impl Candidate {

@@ -50,7 +50,7 @@ pub enum Measure {
 }
 
 /// The runs of several candidates as one parameter changes.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Curve {
     /// The parameter.
     pub axis: Axis,

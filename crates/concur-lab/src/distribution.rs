@@ -3,7 +3,7 @@
 //! In a closed loop, near clients send more operations than far ones, so quantiles of the raw answers would hide the far clients.
 
 /// One answered operation.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Sample {
     /// Its latency in ms.

@@ -8,7 +8,8 @@ use std::time::Duration;
 const SLOWDOWN: u32 = 10;
 
 /// A fault. Regions are indexes into [`Places`](crate::Places).
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Fault {
     /// These regions are lost together.
     Lost(Vec<usize>),

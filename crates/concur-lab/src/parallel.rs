@@ -1,7 +1,7 @@
 //! Runs independent tasks on all cores and returns their results in input order.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
+use rayon::prelude::*;
+use rayon::{ThreadBuilder, ThreadPool, ThreadPoolBuilder};
 
 /// The progress of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,25 +12,12 @@ pub struct Progress {
     pub of: usize,
 }
 
-/// Applies `work` to each item on `threads` threads.
+/// Applies `work` to each item on at most `threads` threads, or on the calling thread if they cannot be started.
 pub(crate) fn parallel_map<T: Sync, R: Send>(threads: usize, items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let next = AtomicUsize::new(0);
-    let take = || {
-        let mut done = Vec::new();
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(at) else { return done };
-            done.push((at, work(item)));
-        }
-    };
-    let mut done: Vec<(usize, R)> = thread::scope(|scope| {
-        let others: Vec<_> = (1..threads.min(items.len())).map(|_| scope.spawn(take)).collect();
-        let own = take();
-        let joined = others.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        own.into_iter().chain(joined.flatten().collect::<Vec<_>>()).collect()
-    });
-    done.sort_by_key(|(item, _)| *item);
-    done.into_iter().map(|(_, result)| result).collect()
+    // Runs differ widely in cost, so each item is a task of its own.
+    let map = |pool: &ThreadPool| pool.install(|| items.par_iter().with_max_len(1).map(&work).collect());
+    let builder = ThreadPoolBuilder::new().num_threads(threads.min(items.len()).max(1));
+    builder.build_scoped(ThreadBuilder::run, map).unwrap_or_else(|_| items.iter().map(&work).collect())
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub(crate) const PLACEMENTS_MAX: f64 = 400_000.0;
 const SHORTLIST_MAX: usize = 400;
 
 /// A candidate with its latencies by the closed forms.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub struct Ranked {
     /// The candidate.
     pub candidate: Candidate,

@@ -11,7 +11,7 @@ const TIE_SHARE: f64 = 0.01;
 const TIE_MS: f64 = 1.0;
 
 /// A simulated candidate.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub struct Standing {
     /// The candidate, with its latencies by the closed forms.
     pub ranked: Ranked,

@@ -61,7 +61,7 @@ impl Conditions {
 }
 
 /// The measurements of one run.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, serde::Serialize)]
 pub struct Trial {
     /// The mean latency in ms, with each region counted by its share of clients.
     pub mean_ms: f64,

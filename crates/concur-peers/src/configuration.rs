@@ -39,6 +39,7 @@ pub const OPERATOR_CHANGE_LEVEL: u32 = 2;
 
 /// The members and the strategy of one epoch of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Configuration {
     /// The epoch.
     pub epoch: Epoch,
@@ -73,6 +74,7 @@ pub struct Configuration {
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Member {
     /// Its replica id.
     pub id: ReplicaId,
@@ -123,6 +125,14 @@ impl Role {
             Self::Observer => "observer",
             Self::Promised { .. } => "joining",
         }
+    }
+}
+
+/// A role is serialised as its [name](Role::name).
+#[cfg(feature = "serde")]
+impl serde::Serialize for Role {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
     }
 }
 

@@ -503,7 +503,6 @@ pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::
 mod tests {
     use super::*;
     use crate::log::Disk;
-    use crate::temp_dir::TempDir;
 
     fn owner() -> Owner {
         Owner { cluster: 1, node: 2, name: "n2".into(), incarnation: 30, salt: 4, feature_level: 1 }
@@ -511,7 +510,7 @@ mod tests {
 
     #[test]
     fn open_counts_boots_and_keeps_the_identity() {
-        let scratch = TempDir::new("dir-starts");
+        let scratch = tempfile::tempdir().unwrap();
         for boot_count in 1..=3 {
             let later = Owner { incarnation: 30 + boot_count, name: format!("n{boot_count}"), salt: boot_count, ..owner() };
             let dir = DataDir::open(scratch.path().join("a/b"), &later).expect("opens");
@@ -523,7 +522,7 @@ mod tests {
 
     #[test]
     fn open_rejects_a_locked_directory() {
-        let scratch = TempDir::new("dir-lock");
+        let scratch = tempfile::tempdir().unwrap();
         let first = DataDir::open(scratch.path(), &owner()).expect("opens");
         let error = DataDir::open(scratch.path(), &owner()).expect_err("it is locked");
         assert!(matches!(&error, DirError::Locked { path } if path == scratch.path()), "{error}");
@@ -534,7 +533,7 @@ mod tests {
 
     #[test]
     fn open_rejects_another_nodes_directory() {
-        let scratch = TempDir::new("dir-foreign");
+        let scratch = tempfile::tempdir().unwrap();
         drop(DataDir::open(scratch.path(), &owner()).expect("opens"));
         for other_owner in [Owner { node: 3, ..owner() }, Owner { cluster: 9, ..owner() }] {
             let error = DataDir::open(scratch.path(), &other_owner).expect_err("it belongs to another node");
@@ -544,7 +543,7 @@ mod tests {
 
     #[test]
     fn identity_with_any_changed_byte_is_damaged() {
-        let scratch = TempDir::new("dir-damage");
+        let scratch = tempfile::tempdir().unwrap();
         drop(DataDir::open(scratch.path(), &owner()).expect("opens"));
         let path = scratch.path().join("identity");
         let contents = fs::read(&path).expect("reads");
@@ -561,7 +560,7 @@ mod tests {
 
     #[test]
     fn missing_identity_beside_a_log_is_damage() {
-        let scratch = TempDir::new("dir-lost");
+        let scratch = tempfile::tempdir().unwrap();
         let dir = DataDir::open(scratch.path(), &owner()).expect("opens");
         fs::write(dir.log_directory().join("0000000000000000.wal"), b"x").expect("writes");
         drop(dir);
@@ -571,7 +570,7 @@ mod tests {
 
     #[test]
     fn markers_persist_until_an_older_release_rewrites_the_identity() {
-        let scratch = TempDir::new("dir-notes");
+        let scratch = tempfile::tempdir().unwrap();
         let mut dir = DataDir::open(scratch.path(), &owner()).expect("opens");
         assert_eq!((dir.marker("joined"), dir.is_state_lost(false), dir.is_state_lost(true)), (None, false, true));
         dir.set_marker("joined", "a word and another").expect("writes");
@@ -601,7 +600,7 @@ mod tests {
 
     #[test]
     fn open_rejects_a_newer_format() {
-        let scratch = TempDir::new("dir-newer");
+        let scratch = tempfile::tempdir().unwrap();
         let text = format!("{FIRST_LINE}\nformat 2\nsomething else\n");
         let checksum = crc32fast::hash(text.as_bytes());
         fs::write(scratch.path().join("identity"), format!("{text}checksum {checksum:08x}\n")).expect("writes");
@@ -611,7 +610,7 @@ mod tests {
 
     #[test]
     fn marked_log_must_exist() {
-        let scratch = TempDir::new("dir-log");
+        let scratch = tempfile::tempdir().unwrap();
         let mut dir = DataDir::open(scratch.path(), &owner()).expect("opens");
         assert!(!dir.log_options().must_exist);
         dir.mark_log_created().expect("writes");
@@ -623,7 +622,7 @@ mod tests {
 
     #[test]
     fn open_rejects_invalid_node_names() {
-        let scratch = TempDir::new("dir-name");
+        let scratch = tempfile::tempdir().unwrap();
         for name in ["a\nboots 9".to_owned(), "x".repeat(256)] {
             let result = DataDir::open(scratch.path(), &Owner { name, ..owner() });
             assert!(matches!(result, Err(DirError::InvalidName { .. })));

@@ -19,6 +19,3 @@ mod reserve;
 pub mod snapshot;
 
 pub use files::{create_private_directory, create_private_file, is_out_of_space};
-
-#[cfg(test)]
-mod temp_dir;

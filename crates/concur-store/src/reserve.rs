@@ -79,11 +79,10 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::dir::Owner;
-    use crate::temp_dir::TempDir;
 
     #[test]
     fn reserve_is_kept_and_released() {
-        let scratch = TempDir::new("dir-reserve");
+        let scratch = tempfile::tempdir().unwrap();
         let dir =
             DataDir::open(scratch.path(), &Owner { cluster: 1, node: 2, name: "n2".into(), incarnation: 30, salt: 4, feature_level: 1 })
                 .expect("opens");

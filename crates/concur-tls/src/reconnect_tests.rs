@@ -1,6 +1,7 @@
 //! Tests of reconnection and session resumption, with in-memory handshakes and an injected clock.
 
 use crate::{Dialer, ServerTls, TlsOptions, TlsPolicy, Version};
+use concur_testkit::TempDir;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair,
     RevokedCertParams, date_time_ymd,
@@ -89,7 +90,7 @@ fn a_removed_ca_is_distrusted_while_the_key_pair_is_broken() {
 
 /// A listener and a dialer that present the same chain and trust its root.
 struct Fixture {
-    directory: PathBuf,
+    directory: TempDir,
     options: TlsOptions,
     rules: TlsPolicy,
     listener: ServerTls,
@@ -98,8 +99,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(test: &str, version: Version, expiring: &str) -> Self {
-        let directory = std::env::temp_dir().join(format!("concur-tls-reconnect-{test}-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
+        let directory = TempDir::new(test);
         let parameters = |index: usize| {
             let mut parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
             parameters.distinguished_name.push(DnType::CommonName, CHAIN[index]);
@@ -147,12 +147,6 @@ impl Fixture {
 
     fn write(&self, name: &str, text: &str) {
         std::fs::write(self.directory.join(name), text).unwrap();
-    }
-}
-
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 

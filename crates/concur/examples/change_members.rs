@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let directory = std::env::temp_dir().join(format!("change-members-{}", std::process::id()));
+    let directory = tempfile::tempdir()?;
     // Membership changes need a stream network, in which each member has its own address.
     let listeners: Vec<TcpListener> = (0..8).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     let addresses: Vec<String> = listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect::<std::io::Result<_>>()?;
@@ -22,7 +22,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         network: concur::Network::Stream { protocol: Transport::Grpc, volume: Volume::Broadcast },
         peer_management: PeerManagement::Dynamic,
         decision_making: DecisionMaking::RAFT,
-        data_dir: directory.clone(),
+        data_dir: directory.path().into(),
         ..System::default()
     };
     let cluster = system.concur().await?;
@@ -53,6 +53,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     assert_eq!(new_store.get("after").await?.as_deref(), Some(&b"2"[..]));
     fourth.stop().await?;
     cluster.stop().await?;
-    std::fs::remove_dir_all(directory)?;
     Ok(())
 }

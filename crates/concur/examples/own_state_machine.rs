@@ -108,14 +108,14 @@ async fn add(handle: &Handle<Sum>, number: u64) -> Result<(), BoxError> {
 
 /// Spawns the three processes, waits until each has printed the sum, and stops them.
 fn spawn_members() -> Result<(), BoxError> {
-    let directory = std::env::temp_dir().join(format!("own-state-machine-{}", std::process::id()));
+    let directory = tempfile::tempdir()?;
     // Bind all listeners at once, so that the free ports are distinct.
     let listeners: Vec<TcpListener> = MEMBERS.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     let peers: Vec<String> = listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect::<std::io::Result<_>>()?;
     drop(listeners);
     let start = |(name, _): &(&str, u64)| {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg(name).arg(&directory).args(&peers).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
+        command.arg(name).arg(directory.path()).args(&peers).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
     };
     let mut processes: Vec<Child> = MEMBERS.iter().map(start).collect::<Result<_, _>>()?;
     for process in &mut processes {
@@ -127,6 +127,5 @@ fn spawn_members() -> Result<(), BoxError> {
     // Closing standard input lets a member stop.
     processes.iter_mut().for_each(|process| drop(process.stdin.take()));
     let succeeded: Vec<bool> = processes.iter_mut().map(|process| Ok(process.wait()?.success())).collect::<std::io::Result<_>>()?;
-    std::fs::remove_dir_all(&directory)?;
     if succeeded.contains(&false) { Err("a member failed".into()) } else { Ok(()) }
 }

@@ -8,12 +8,13 @@ use concur_server::handle::store::StoreHandle;
 use concur_server::node::Listeners;
 use concur_server::node::{Node, NodeError, NodeOptions, PeerTransport};
 use std::collections::BTreeMap;
+use std::fs::Permissions;
 #[cfg(feature = "serve")]
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
+use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 
 /// A system whose members all run in this process. Dropping it stops every member.
@@ -225,27 +226,18 @@ async fn join_thread(thread: JoinHandle<Result<(), RunError>>) -> Result<(), Run
     }
 }
 
-/// A directory that is removed recursively on drop.
-#[derive(Debug)]
-pub(crate) struct TempDir(pub(crate) PathBuf);
-
-impl TempDir {
-    pub(crate) fn create() -> Result<Self, RunError> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("concur-{}-{number}", std::process::id()));
-        create_private_dir(&path).map_err(|source| RunError::Io { what: format!("cannot create {}", path.display()), source })?;
-        Ok(Self(path))
-    }
+/// Creates a temporary directory that only its owner can access.
+pub(crate) fn create_temp_dir() -> Result<TempDir, RunError> {
+    let created = tempfile::Builder::new().prefix("concur-").permissions(Permissions::from_mode(0o700)).tempdir();
+    created.map_err(|source| RunError::Io { what: format!("cannot create a directory in {}", std::env::temp_dir().display()), source })
 }
 
-fn create_private_dir(path: &Path) -> std::io::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    std::fs::DirBuilder::new().mode(0o700).create(path)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+    #[test]
+    fn temp_dir_is_private() {
+        assert_eq!(create_temp_dir().unwrap().path().metadata().unwrap().permissions().mode() & 0o777, 0o700);
     }
 }

@@ -1,9 +1,11 @@
 //! Diagnostics for a system description. A [`Finding`] has a code, a location, the problem, its consequence and a fix.
 
+use serde::Serialize;
 use std::fmt;
 
 /// The severity of a finding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// The system cannot run.
     Error,
@@ -12,7 +14,7 @@ pub enum Severity {
 }
 
 /// A location in a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Location {
     /// The line number, starting at 1.
     pub line: usize,
@@ -21,7 +23,7 @@ pub struct Location {
 }
 
 /// An error or warning about a system.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The diagnostic code; see [`explain`](crate::explain()).
     pub code: &'static str,
@@ -36,11 +38,12 @@ pub struct Finding {
     /// Why the problem matters.
     pub why: String,
     /// How to fix the problem.
+    #[serde(rename = "do")]
     pub fix: String,
 }
 
 /// The error for a system that cannot run. It holds all findings, including warnings.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ValidationError {
     /// The findings, in file order.
     pub findings: Vec<Finding>,

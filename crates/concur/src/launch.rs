@@ -4,7 +4,7 @@
 
 #[cfg(not(feature = "serve"))]
 use crate::cluster::MemberTransport;
-use crate::cluster::{Cluster, OpenNode, TempDir, start_member};
+use crate::cluster::{Cluster, OpenNode, create_temp_dir, start_member};
 use crate::{Member, Namespace, Network, Order, PeerManagement, System};
 use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
 use concur_kv::{Kv, Retention};
@@ -190,9 +190,9 @@ impl System {
         #[cfg(feature = "serve")]
         let open = self.reporting_unrestricted(open);
         let mut system = self.clone();
-        let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(TempDir::create()?) } else { None };
+        let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(create_temp_dir()?) } else { None };
         if let Some(temp_dir) = &temp_dir {
-            system.data_dir = temp_dir.0.clone();
+            system.data_dir = temp_dir.path().into();
         }
         system.members = self.numbered_members();
         #[cfg(feature = "serve")]
@@ -221,7 +221,11 @@ impl System {
             return Err(RunError::Io { what, source: std::io::ErrorKind::Unsupported.into() });
         }
         let local = concur_server::node::InProcessTransport::default();
-        Ok(self.members.iter().map(|member| MemberTransport { name: member.name.clone(), wires: Wires::Local(local.clone()) }).collect())
+        Ok(self
+            .members
+            .iter()
+            .map(|member| MemberTransport { name: member.name.clone(), wires: PeerTransport::Local(local.clone()) })
+            .collect())
     }
 }
 

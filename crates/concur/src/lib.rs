@@ -40,7 +40,10 @@ mod prediction;
 pub mod regions;
 mod round_trips;
 mod scenario;
+mod schema;
 mod security;
+mod serialize;
+mod settings;
 mod spelling;
 #[cfg(feature = "serve")]
 mod standalone;
@@ -77,6 +80,7 @@ pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use scenario::FailureScenario as Fear;
 pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};
 pub use security::Security;
+pub use settings::Setting;
 #[cfg(feature = "serve")]
 pub use standalone::ServeOptions;
 pub use store::{ReadResponse, Store, StoreError, TokenError};

@@ -7,11 +7,12 @@ use crate::regions::identity;
 use crate::validation::DURATION_MAX;
 use crate::{RoundTripSource, RoundTrips, System};
 use concur_core::{Phase, QuorumSystem, ReplicaSet};
+use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The predicted fault tolerance and latencies of a system.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize)]
 pub struct Prediction {
     /// The number of voters.
     pub voters: usize,
@@ -24,28 +25,40 @@ pub struct Prediction {
     /// The system is unavailable if any one of these regions is lost.
     pub regions_needed: Vec<String>,
     /// The other namespaces that depend on regions whose loss the default namespace survives, each with those regions.
+    #[serde(serialize_with = "serialize_as_map")]
     pub namespaces_needing: Vec<(String, Vec<String>)>,
-    /// Write latencies; empty unless the round trips between all members' regions are known.
-    pub latencies: Vec<Latency>,
     /// The leader that the latencies assume, if the strategy has one: the preferred leader, or else the best-placed member.
     pub leader: Option<String>,
     /// Whether [`System::lead`] prefers that leader. Otherwise any member may be elected.
     pub leader_preferred: bool,
     /// The least reliable source of the round trips behind the latencies.
+    #[serde(rename = "round_trips")]
     pub source: Option<RoundTripSource>,
+    /// Write latencies; empty unless the round trips between all members' regions are known.
+    pub latencies: Vec<Latency>,
 }
 
 /// The predicted write latency from one region.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Latency {
     /// The region of the client and of the member that it connects to.
     pub region: String,
     /// The member that the client connects to.
     pub member: String,
     /// The latency without concurrent writes.
+    #[serde(rename = "write_ms", serialize_with = "serialize_as_ms")]
     pub usual: Duration,
     /// The latency with concurrent conflicting writes.
+    #[serde(rename = "collided_write_ms", serialize_with = "serialize_as_ms")]
     pub collided: Duration,
+}
+
+fn serialize_as_map<S: Serializer>(entries: &[(String, Vec<String>)], serializer: S) -> Result<S::Ok, S::Error> {
+    entries.iter().map(|(name, regions)| (name, regions)).collect::<BTreeMap<_, _>>().serialize(serializer)
+}
+
+fn serialize_as_ms<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(duration.as_secs_f64() * 1e3)
 }
 
 pub(crate) fn predict(system: &System) -> Prediction {

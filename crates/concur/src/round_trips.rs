@@ -72,6 +72,13 @@ impl<'s> RoundTrips<'s> {
     }
 }
 
+/// A source is serialised as its description.
+impl serde::Serialize for RoundTripSource {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
 impl fmt::Display for RoundTripSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

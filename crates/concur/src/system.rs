@@ -273,6 +273,13 @@ impl Member {
     }
 }
 
+impl Link {
+    /// Returns a link without regions, for a reader to fill in.
+    pub(crate) fn blank() -> Self {
+        Self { between: Default::default(), round_trip: Duration::ZERO }
+    }
+}
+
 impl Namespace {
     /// Creates a totally ordered namespace in which all members vote.
     pub fn new(name: impl Into<String>) -> Self {

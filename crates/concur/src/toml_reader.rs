@@ -1,24 +1,18 @@
 //! Parses a system from TOML and records the source location of every value.
 //!
-//! The document is walked by hand rather than deserialised, so that the first error does not hide the others. An invalid value is reported
-//! and replaced by its default, and parsing continues. Validation then skips the fields that already have a finding.
+//! The document is walked along the [schema] rather than deserialised, so that the first error does not hide the others. An invalid value
+//! is reported and replaced by its default, and parsing continues. Validation then skips the fields that already have a finding.
 
 mod scenario;
+mod values;
 
+use crate::schema::{self, Kind, Table};
 use crate::spelling::nearest;
 use crate::validation;
-use crate::{Bandwidth, Execution, Security, TlsOptions, Transport, Version, Volume};
-use crate::{
-    Finding, Level, Link, Location, Member, Namespace, Network, Order, PeerManagement, Prediction, Quorums, Region, Scenario, System,
-    ValidationError,
-};
-use concur_core::{Freshness, parse_duration, parse_size};
-use concur_decision::DecisionMaking;
+use crate::{Bandwidth, Finding, Link, Location, Member, Namespace, Prediction, Region, Scenario, System, ValidationError};
 use scenario::NamespaceTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::path::PathBuf;
-use std::time::Duration;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -39,7 +33,7 @@ impl Document {
 
     /// Parses `text`, applies `overrides` to the system, and validates the result.
     pub fn read_with_overrides(text: &str, overrides: impl FnOnce(&mut System)) -> Self {
-        let mut reader = Reader { lines: LineIndex::new(text), findings: Vec::new(), spans: BTreeMap::new() };
+        let mut reader = Reader::new(text);
         let (table, errors) = DeTable::parse_recoverable(text);
         if table.get_ref().is_empty() && errors.is_empty() {
             reader.report_empty_file();
@@ -166,6 +160,10 @@ impl<'t> Section<'t> {
 }
 
 impl<'t> Reader<'t> {
+    fn new(text: &'t str) -> Self {
+        Self { lines: LineIndex::new(text), findings: Vec::new(), spans: BTreeMap::new() }
+    }
+
     fn report_syntax_error(&mut self, error: &toml::de::Error) {
         let at = error.span().map_or(0, |span| span.start);
         let why = "the text after a syntax error may be misread";
@@ -188,32 +186,7 @@ impl<'t> Reader<'t> {
         let members = self.tables(&mut root, "members").into_iter().map(|s| self.member(s)).collect::<Vec<_>>();
         system.quorum_size = if members.is_empty() { system.quorum_size } else { members.len() };
         system.members = members;
-        if let Some(section) = self.table(&mut root, "system") {
-            self.system_section(section, &mut system);
-        }
-        if let Some(section) = self.table(&mut root, "network") {
-            self.network(section, &mut system);
-        }
-        if let Some(section) = self.table(&mut root, "quorums") {
-            self.quorums(section, &mut system);
-        }
-        if let Some(section) = self.table(&mut root, "timeouts") {
-            self.timeouts(section, &mut system);
-        }
-        if let Some(section) = self.table(&mut root, "limits") {
-            self.limits(section, &mut system);
-        }
-        if let Some(section) = self.table(&mut root, "goals") {
-            self.goals(section, &mut system);
-        }
-        if let Some(mut section) = self.table(&mut root, "etcd") {
-            self.string(&mut section, "namespace", &mut system.etcd_namespace);
-            self.report_unknown_keys(section);
-        }
-        if let Some(mut section) = self.table(&mut root, "security") {
-            self.boolean(&mut section, "insecure", &mut system.insecure);
-            self.security(section, &mut system.security);
-        }
+        self.single_tables(&mut root, schema::TABLES, &mut system);
         if let Some(section) = self.table(&mut root, "regions") {
             system.regions = self.regions(section);
         }
@@ -231,108 +204,16 @@ impl<'t> Reader<'t> {
         (system, scenario)
     }
 
-    fn system_section(&mut self, mut section: Section<'t>, system: &mut System) {
-        self.count(&mut section, "quorum_size", &mut system.quorum_size);
-        if let Some(strategy) = self.strategy(&mut section) {
-            system.decision_making = strategy;
+    fn single_tables(&mut self, parent: &mut Section<'t>, tables: &[Table], system: &mut System) {
+        for table in tables {
+            let Some(mut section) = self.table(parent, table.name) else { continue };
+            if !section.table.is_empty() {
+                (table.prepare)(system);
+            }
+            self.keys(&mut section, table.keys, system);
+            self.single_tables(&mut section, table.tables, system);
+            self.report_unknown_keys(section);
         }
-        self.names(&mut section, "lead", &mut system.lead);
-        self.keyword(&mut section, "execution", &[("on-commit", Execution::OnCommit)], &mut system.execution);
-        self.keyword(
-            &mut section,
-            "peer_management",
-            &[("static", PeerManagement::Static), ("dynamic", PeerManagement::Dynamic)],
-            &mut system.peer_management,
-        );
-        self.keyword(&mut section, "order", ORDERS, &mut system.order);
-        let mut data_dir = system.data_dir.display().to_string();
-        self.string(&mut section, "data_dir", &mut data_dir);
-        system.data_dir = data_dir.into();
-        self.string(&mut section, "cluster_token", &mut system.cluster_token);
-        self.report_unknown_keys(section);
-    }
-
-    fn network(&mut self, mut section: Section<'t>, system: &mut System) {
-        let mut volume = Volume::Broadcast;
-        self.keyword(&mut section, "volume", &[("broadcast", Volume::Broadcast), ("thrifty", Volume::Thrifty)], &mut volume);
-        let grpc = Network::Stream { protocol: Transport::Grpc, volume };
-        system.network = grpc;
-        self.keyword(&mut section, "protocol", &[("grpc", grpc), ("in-process", Network::InProcess)], &mut system.network);
-        self.report_unknown_keys(section);
-    }
-
-    fn quorums(&mut self, mut section: Section<'t>, system: &mut System) {
-        let defaults = system.quorum_system();
-        let size = |phase| defaults.size(phase);
-        use concur_core::Phase;
-        let (mut prepare, mut accept, mut fast) = (size(Phase::Prepare), size(Phase::Accept), size(Phase::Fast));
-        self.count(&mut section, "prepare", &mut prepare);
-        self.count(&mut section, "accept", &mut accept);
-        self.count(&mut section, "fast", &mut fast);
-        if !section.table.is_empty() {
-            system.quorums = Quorums::Counts { prepare, accept, fast };
-        }
-        self.report_unknown_keys(section);
-    }
-
-    fn timeouts(&mut self, mut section: Section<'t>, system: &mut System) {
-        let timeouts = &mut system.timeouts;
-        self.duration(&mut section, "heartbeat", &mut timeouts.heartbeat);
-        self.duration(&mut section, "election", &mut timeouts.election);
-        self.duration(&mut section, "request", &mut timeouts.request);
-        self.duration(&mut section, "stop", &mut timeouts.stop);
-        self.report_unknown_keys(section);
-    }
-
-    fn limits(&mut self, mut section: Section<'t>, system: &mut System) {
-        let limits = &mut system.limits;
-        self.size(&mut section, "request_bytes_max", &mut limits.request_bytes_max);
-        self.size(&mut section, "batch_bytes_max", &mut limits.batch_bytes_max);
-        self.count(&mut section, "batches_in_flight_max", &mut limits.batches_in_flight_max);
-        self.count(&mut section, "pending_commands_max", &mut limits.pending_commands_max);
-        self.size(&mut section, "retained_bytes_max", &mut limits.retained_bytes_max);
-        self.size(&mut section, "value_cache_bytes", &mut limits.value_cache_bytes);
-        self.size(&mut section, "quota_bytes", &mut limits.quota_bytes);
-        self.size(&mut section, "checkpoint_bytes", &mut limits.checkpoint_bytes);
-        self.report_unknown_keys(section);
-    }
-
-    fn goals(&mut self, mut section: Section<'t>, system: &mut System) {
-        let mut latency = Duration::ZERO;
-        if self.duration(&mut section, "write_latency", &mut latency) {
-            system.goals.write_latency = Some(latency);
-        }
-        self.count(&mut section, "regions_lost", &mut system.goals.regions_lost);
-        self.report_unknown_keys(section);
-    }
-
-    fn security(&mut self, mut section: Section<'t>, security: &mut Security) {
-        const VERSIONS: &[(&str, Version)] = &[("TLS1.2", Version::V12), ("TLS1.3", Version::V13)];
-        self.strings(&mut section, "cipher_suites", &mut security.rules.cipher_suites);
-        self.keyword(&mut section, "tls_version_min", VERSIONS, &mut security.rules.version_min);
-        self.keyword(&mut section, "tls_version_max", VERSIONS, &mut security.rules.version_max);
-        self.count(&mut section, "self_signed_years", &mut security.self_signed_years);
-        if let Some(inner) = self.table(&mut section, "client") {
-            self.tls(inner, &mut security.client);
-        }
-        if let Some(inner) = self.table(&mut section, "peer") {
-            self.tls(inner, &mut security.peer);
-        }
-        self.report_unknown_keys(section);
-    }
-
-    fn tls(&mut self, mut section: Section<'t>, tls: &mut TlsOptions) {
-        self.path(&mut section, "cert_file", &mut tls.cert_file);
-        self.path(&mut section, "key_file", &mut tls.key_file);
-        self.path(&mut section, "client_cert_file", &mut tls.client_cert_file);
-        self.path(&mut section, "client_key_file", &mut tls.client_key_file);
-        self.path(&mut section, "trusted_ca_file", &mut tls.trusted_ca_file);
-        self.path(&mut section, "crl_file", &mut tls.crl_file);
-        self.boolean(&mut section, "client_cert_auth", &mut tls.client_cert_auth);
-        self.boolean(&mut section, "auto", &mut tls.auto);
-        self.strings(&mut section, "allowed_names", &mut tls.allowed_names);
-        self.strings(&mut section, "allowed_hosts", &mut tls.allowed_hosts);
-        self.report_unknown_keys(section);
     }
 
     fn regions(&mut self, section: Section<'t>) -> BTreeMap<String, Region> {
@@ -341,7 +222,7 @@ impl<'t> Reader<'t> {
             let field = section.field(name.get_ref());
             let mut region = Region::default();
             if let Some(mut inner) = self.as_table(field, value) {
-                self.string(&mut inner, "jurisdiction", &mut region.jurisdiction);
+                self.keys(&mut inner, schema::REGION, &mut region);
                 self.report_unknown_keys(inner);
             }
             regions.insert(name.get_ref().to_string(), region);
@@ -351,11 +232,7 @@ impl<'t> Reader<'t> {
 
     fn member(&mut self, mut section: Section<'t>) -> Member {
         let mut member = Member::new("", "", "");
-        self.required_string(&mut section, "name", &mut member.name);
-        self.string(&mut section, "region", &mut member.region);
-        self.required_string(&mut section, "peer", &mut member.peer);
-        self.string(&mut section, "client", &mut member.client);
-        self.count(&mut section, "weight", &mut member.weight);
+        self.keys(&mut section, schema::MEMBER, &mut member);
         self.report_unknown_keys(section);
         member
     }
@@ -371,20 +248,18 @@ impl<'t> Reader<'t> {
         for (index, (span, mut section)) in sections.into_iter().enumerate() {
             section.path = format!("link[{index}]");
             self.spans.extend(span.map(|span| (section.path.clone(), span)));
-            let mut names = Vec::new();
-            self.strings(&mut section, "between", &mut names);
-            let between = <[String; 2]>::try_from(names).ok().map(|[a, b]| (a, b));
-            if between.is_none() && (section.has("between") || !is_bandwidth_only(&section)) {
-                self.report_invalid_value(section.field("between"), "a list of two region names");
+            let mut link = Link::blank();
+            self.keys(&mut section, schema::LINK, &mut link);
+            if !section.has("between") && !is_bandwidth_only(&section) {
+                self.report_invalid_value(section.field("between"), Kind::RegionPair.expected());
             }
-            let mut round_trip = Duration::ZERO;
-            self.duration(&mut section, "round_trip", &mut round_trip);
             if !section.has("round_trip") && !section.has("bandwidth") {
                 self.report_missing_key(&section, "round_trip");
             }
-            bandwidths.extend(self.bandwidth(&mut section).map(|bits_per_second| Bandwidth { between: between.clone(), bits_per_second }));
+            let between = section.has("between").then(|| link.between.clone());
+            bandwidths.extend(self.bandwidth(&mut section).map(|bits_per_second| Bandwidth { between, bits_per_second }));
             if !is_bandwidth_only(&section) {
-                links.push(Link { between: between.unwrap_or_default(), round_trip });
+                links.push(link);
             }
             self.report_unknown_keys(section);
         }
@@ -393,12 +268,7 @@ impl<'t> Reader<'t> {
 
     fn namespace(&mut self, mut section: Section<'t>) -> (Namespace, NamespaceTables<'t>) {
         let mut namespace = Namespace::new("");
-        self.required_string(&mut section, "name", &mut namespace.name);
-        namespace.decision_making = self.strategy(&mut section);
-        self.keyword(&mut section, "order", ORDERS, &mut namespace.order);
-        self.strings(&mut section, "members", &mut namespace.members);
-        self.read_level(&mut section, "reads", &mut namespace.reads, &mut namespace.freshness);
-        self.string(&mut section, "jurisdiction", &mut namespace.jurisdiction);
+        self.keys(&mut section, schema::NAMESPACE, &mut namespace);
         let tables = NamespaceTables {
             name: namespace.name.clone(),
             order: section.has("order").then_some(namespace.order),
@@ -408,34 +278,9 @@ impl<'t> Reader<'t> {
         self.report_unknown_keys(section);
         (namespace, tables)
     }
-
-    fn strategy(&mut self, section: &mut Section<'t>) -> Option<DecisionMaking> {
-        let mut name = String::new();
-        if !self.string(section, "decision_making", &mut name) {
-            return None;
-        }
-        self.find_strategy(section.field("decision_making"), &name)
-    }
-
-    fn find_strategy(&mut self, field: String, name: &str) -> Option<DecisionMaking> {
-        let has_name =
-            |strategy: &&concur_core::Strategy| eq_normalized(name, strategy.traits.name) || eq_normalized(name, strategy.traits.title);
-        let found = concur_decision::registry().iter().find(has_name).copied().map(DecisionMaking::from);
-        if found.is_none() {
-            let names: Vec<&str> = concur_decision::registry().iter().map(|s| s.traits.name).collect();
-            let suggestion = nearest(name, names.iter().copied()).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
-            let what = format!("unknown strategy `{name}`{suggestion}");
-            let fix = format!("choose one of {}; `concur strategies` describes them", format_choices(names));
-            let why = "the strategy selects the consensus protocol, so there is no fallback to the default";
-            self.findings.push(Finding::error("C005", field, what, why, fix));
-        }
-        found
-    }
 }
 
-const ORDERS: &[(&str, Order)] = &[("total", Order::Total), ("per-key", Order::PerKey)];
-
-/// Parsers for each value type.
+/// Lookups and diagnostics.
 impl<'t> Reader<'t> {
     fn value(&mut self, section: &mut Section<'t>, key: &'static str) -> Option<(String, &'t DeValue<'t>)> {
         let value = section.get(key)?;
@@ -467,131 +312,6 @@ impl<'t> Reader<'t> {
             return Vec::new();
         };
         array.iter().enumerate().filter_map(|(i, value)| self.as_table(format!("{field}[{i}]"), value)).collect()
-    }
-
-    fn string(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut String) -> bool {
-        let Some((field, value)) = self.value(section, key) else { return false };
-        match value.as_str() {
-            Some(text) => *into = text.to_string(),
-            None => self.report_invalid_value(field, "a quoted string"),
-        }
-        value.is_str()
-    }
-
-    fn required_string(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut String) {
-        if !self.string(section, key, into) && !section.has(key) {
-            self.report_missing_key(section, key);
-        }
-    }
-
-    fn path(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut PathBuf) {
-        let mut text = String::new();
-        if self.string(section, key, &mut text) {
-            *into = text.into();
-        }
-    }
-
-    fn strings(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut Vec<String>) {
-        let Some((field, value)) = self.value(section, key) else { return };
-        let Some(array) = value.as_array() else { return self.report_invalid_value(field, "a list of strings") };
-        for (i, value) in array.iter().enumerate() {
-            let field = format!("{field}[{i}]");
-            self.spans.insert(field.clone(), value.span());
-            match value.get_ref().as_str() {
-                Some(text) => into.push(text.to_string()),
-                None => self.report_invalid_value(field, "a quoted string"),
-            }
-        }
-    }
-
-    /// Parses a list of names or a single name.
-    fn names(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut Vec<String>) {
-        let mut name = String::new();
-        if section.get(key).is_some_and(|value| value.get_ref().is_str()) {
-            self.string(section, key, &mut name);
-            into.push(name);
-        } else {
-            self.strings(section, key, into);
-        }
-    }
-
-    fn boolean(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut bool) {
-        let Some((field, value)) = self.value(section, key) else { return };
-        match value.as_bool() {
-            Some(flag) => *into = flag,
-            None => self.report_invalid_value(field, "`true` or `false`, without quotation marks"),
-        }
-    }
-
-    fn count<N: TryFrom<u64>>(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut N) {
-        let Some((field, value)) = self.value(section, key) else { return };
-        let number = value.as_integer().and_then(|i| u64::from_str_radix(i.as_str(), i.radix()).ok());
-        match number.and_then(|n| N::try_from(n).ok()) {
-            Some(number) => *into = number,
-            None => self.report_invalid_value(field, "a non-negative integer, without quotation marks"),
-        }
-    }
-
-    fn size<N: TryFrom<u64>>(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut N) {
-        let Some((field, value)) = self.value(section, key) else { return };
-        let text = value.as_str().or_else(|| value.as_integer().filter(|i| i.radix() == 10).map(|i| i.as_str()));
-        match text.and_then(parse_size).and_then(|n| N::try_from(n).ok()) {
-            Some(bytes) => *into = bytes,
-            None => self.report_invalid_value(field, "a size such as \"16 MiB\", or a number of bytes"),
-        }
-    }
-
-    fn duration(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut Duration) -> bool {
-        let Some((field, value)) = self.value(section, key) else { return false };
-        if let Some(duration) = value.as_str().and_then(parse_duration) {
-            *into = duration;
-            return true;
-        }
-        let given = match value {
-            DeValue::Integer(i) => i.as_str().to_string(),
-            DeValue::Float(f) => f.as_str().to_string(),
-            DeValue::String(text) => format!("\"{text}\""),
-            other => format!("a {}", other.type_str()),
-        };
-        let number = given.trim_matches('"');
-        let fix = match number.parse::<f64>() {
-            Ok(_) => format!("use \"{number} ms\" or \"{number} s\""),
-            Err(_) => "use a number with a unit, such as \"100 ms\" or \"2 s\"".into(),
-        };
-        let why = "a bare number is ambiguous: some programs read it as seconds, others as milliseconds";
-        self.findings.push(Finding::error("C003", field, format!("{given} is not a duration with a unit"), why, fix));
-        false
-    }
-
-    fn keyword<T: Copy>(&mut self, section: &mut Section<'t>, key: &'static str, words: &[(&str, T)], into: &mut T) {
-        let Some((field, value)) = self.value(section, key) else { return };
-        let Some(text) = value.as_str() else { return self.report_invalid_value(field, "a quoted string") };
-        *into = self.one_of(field, text, words).unwrap_or(*into);
-    }
-
-    fn one_of<T: Copy>(&mut self, field: String, text: &str, words: &[(&str, T)]) -> Option<T> {
-        match words.iter().find(|(word, _)| eq_normalized(word, text)) {
-            Some((_, value)) => Some(*value),
-            None => {
-                let suggestion = nearest(text, words.iter().map(|w| w.0)).map(|w| format!("; did you mean `{w}`?")).unwrap_or_default();
-                let what = format!("invalid value `{text}`{suggestion}");
-                let fix = format!("choose one of {}", format_choices(words.iter().map(|w| w.0).collect()));
-                self.findings.push(Finding::error("C004", field, what, "falling back to the default would hide a mistake", fix));
-                None
-            }
-        }
-    }
-
-    fn read_level(&mut self, section: &mut Section<'t>, key: &'static str, level: &mut Level, freshness: &mut Option<Freshness>) {
-        let Some((field, value)) = self.value(section, key) else { return };
-        let Some(text) = value.as_str() else { return self.report_invalid_value(field, "a quoted string") };
-        let names = Freshness::ALL.map(|level| (level.to_string(), level));
-        let words = names.each_ref().map(|(name, level)| (name.as_str(), *level));
-        match text.parse().ok().or_else(|| self.one_of(field, text, &words)) {
-            Some(Freshness::Strong) => (*level, *freshness) = (Level::Strong, None),
-            Some(Freshness::Eventual) => (*level, *freshness) = (Level::Eventual, None),
-            other => *freshness = other,
-        }
     }
 
     fn report_invalid_value(&mut self, field: String, expected: &str) {
@@ -654,12 +374,6 @@ const KEY_SYNONYMS: &[(&str, &str)] = &[
     ("hot_clients", "conflicting_clients"),
 ];
 
-/// Compares two words, ignoring case, spaces, hyphens and underscores.
-fn eq_normalized(a: &str, b: &str) -> bool {
-    let normalize = |word: &str| word.chars().filter(|c| !" -_".contains(*c)).flat_map(char::to_lowercase).collect::<String>();
-    normalize(a) == normalize(b)
-}
-
 /// Returns a fix for a lookalike character that word processors and web pages substitute for ASCII.
 fn lookalike_hint(character: char) -> Option<String> {
     let (name, replacement) = match character {
@@ -686,5 +400,42 @@ impl System {
     /// Returns all findings if the text cannot be parsed or [`System::validate`] rejects the system.
     pub fn from_toml(text: &str) -> Result<Self, ValidationError> {
         Document::read(text).into_system()
+    }
+
+    /// Overrides one key. `value` has TOML syntax. The result is not [validated](System::validate).
+    ///
+    /// ```
+    /// let mut system = concur::System::default();
+    /// system.set("limits.quota_bytes", "\"8 GiB\"")?;
+    /// assert_eq!(system.limits.quota_bytes, 8 << 30);
+    /// # Ok::<(), concur::ValidationError>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the findings that a file with this entry would get, and leaves the system unchanged. The keys of members, regions, links and
+    /// namespaces are reported as unknown.
+    pub fn set(&mut self, path: &str, value: &str) -> Result<(), ValidationError> {
+        let (text, mut changed) = (format!("{path} = {value}"), self.clone());
+        // Parsing the value alone rejects further entries after a line break.
+        let parsed = DeValue::parse(value).and_then(|_| DeTable::parse(&text));
+        let mut reader = Reader::new(&text);
+        match &parsed {
+            Ok(table) => {
+                let mut root = Section::new("", table.get_ref());
+                reader.single_tables(&mut root, schema::TABLES, &mut changed);
+                reader.report_unknown_keys(root);
+            }
+            Err(error) => {
+                let what = format!("invalid TOML: {}", error.message());
+                let fix = "use a dotted key and one TOML value; strings need quotation marks";
+                reader.findings.push(Finding::error("C001", path, what, "the entry cannot be read", fix));
+            }
+        }
+        if !reader.findings.is_empty() {
+            return Err(ValidationError { findings: reader.findings });
+        }
+        *self = changed;
+        Ok(())
     }
 }

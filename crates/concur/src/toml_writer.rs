@@ -1,11 +1,13 @@
 //! Serialises a system to TOML. Default values are omitted, and parsing the output gives the same system.
 
-use crate::{FailureScenario, Limits, Network, Order, PeerManagement, Quorums, Scenario, System, Timeouts, TlsOptions, Workload};
-use concur_core::{Level, parse_duration, show_duration};
-use concur_network::Volume;
+use crate::schema::{self, Key, Presence, Table, Value};
+use crate::{FailureScenario, Link, Member, Namespace, Region, Scenario, System, Workload};
+use concur_core::{parse_duration, show_duration};
 use std::fmt::Write;
-use std::path::Path;
 use std::time::Duration;
+
+/// The tables that a written file starts with. The others follow in the order of the schema.
+const FIRST_TABLES: [&str; 5] = ["system", "network", "quorums", "etcd", "goals"];
 
 /// A TOML document under construction. A table's header is written with its first key, so empty tables are omitted.
 #[derive(Default)]
@@ -34,12 +36,15 @@ impl TomlWriter {
         }
     }
 
-    fn string(&mut self, key: &str, value: &str) {
-        self.entry_unless_default(key, &value, &"", |value| quoted(value));
-    }
-
-    fn path(&mut self, key: &str, value: &Path) {
-        self.string(key, &value.to_string_lossy());
+    /// Writes the keys of a schema table, omitting the optional ones that are the same in `default`.
+    fn keys<T>(&mut self, header: &str, keys: &[Key<T>], owner: &T, default: &T) {
+        self.table(header);
+        for key in keys {
+            let Some(value) = (key.get)(owner) else { continue };
+            if key.presence != Presence::Optional || (key.get)(default).as_ref() != Some(&value) {
+                self.entry(key.name, format_value(&value));
+            }
+        }
     }
 
     fn strings(&mut self, key: &str, values: &[String]) {
@@ -70,20 +75,6 @@ impl TomlWriter {
             format_list(&needs.iter().map(|need| need.name().into()).collect::<Vec<_>>())
         });
     }
-
-    fn tls(&mut self, header: &str, tls: &TlsOptions) {
-        self.table(header);
-        self.path("cert_file", &tls.cert_file);
-        self.path("key_file", &tls.key_file);
-        self.path("client_cert_file", &tls.client_cert_file);
-        self.path("client_key_file", &tls.client_key_file);
-        self.path("trusted_ca_file", &tls.trusted_ca_file);
-        self.path("crl_file", &tls.crl_file);
-        self.entry_unless_default("client_cert_auth", &tls.client_cert_auth, &false, bool::to_string);
-        self.entry_unless_default("auto", &tls.auto, &false, bool::to_string);
-        self.strings("allowed_names", &tls.allowed_names);
-        self.strings("allowed_hosts", &tls.allowed_hosts);
-    }
 }
 
 impl System {
@@ -94,39 +85,29 @@ impl System {
 
     /// Writes the system, with each namespace's scenario tables under that namespace.
     fn write(&self, scenario: &Scenario) -> TomlWriter {
-        let (defaults, mut writer) = (System::default(), TomlWriter::default());
-        self.write_system(&defaults, &mut writer);
-        self.write_limits(&mut writer);
-        self.write_security(&defaults, &mut writer);
+        let (mut defaults, mut writer) = (System::default(), TomlWriter::default());
+        if !self.members.is_empty() {
+            // The reader counts the members.
+            defaults.quorum_size = self.quorum_size;
+        }
+        let mut tables: Vec<_> = schema::TABLES.iter().flat_map(Table::flatten).collect();
+        tables.sort_by_key(|(path, _)| FIRST_TABLES.iter().position(|first| first == path).unwrap_or(usize::MAX));
+        for (path, table) in tables {
+            writer.keys(&format!("[{path}]"), table.keys, self, &defaults);
+        }
         for (name, region) in &self.regions {
-            writer.table("");
-            let header = format!("[regions.{}]", format_key(name));
-            let _ = write!(writer.string, "\n{header}\n");
-            writer.string("jurisdiction", &region.jurisdiction);
+            // The header alone declares the region, so it is written even without keys.
+            let _ = write!(writer.string, "\n[regions.{}]\n", format_key(name));
+            writer.keys("", schema::REGION, region, &Region::default());
         }
         for member in &self.members {
-            writer.table("[[members]]");
-            writer.entry("name", quoted(&member.name));
-            writer.string("region", &member.region);
-            writer.entry("peer", quoted(&member.peer));
-            writer.string("client", &member.client);
-            writer.entry_unless_default("weight", &member.weight, &1, u64::to_string);
+            writer.keys("[[members]]", schema::MEMBER, member, &Member::new("", "", ""));
         }
         for link in &self.links {
-            writer.table("[[link]]");
-            writer.entry("between", format_list(&[link.between.0.clone(), link.between.1.clone()]));
-            writer.entry("round_trip", format_duration(&link.round_trip));
+            writer.keys("[[link]]", schema::LINK, link, &Link::blank());
         }
         for namespace in &self.namespaces {
-            writer.table("[[namespace]]");
-            writer.entry("name", quoted(&namespace.name));
-            if let Some(strategy) = namespace.decision_making {
-                writer.entry("decision_making", quoted(strategy.0.traits.name));
-            }
-            writer.entry_unless_default("order", &namespace.order, &Order::Total, format_order);
-            writer.strings("members", &namespace.members);
-            writer.entry_unless_default("reads", &namespace.read_level(), &Level::Strong.into(), |level| quoted(&level.to_string()));
-            writer.string("jurisdiction", &namespace.jurisdiction);
+            writer.keys("[[namespace]]", schema::NAMESPACE, namespace, &Namespace::new(""));
             if let Some(own) = scenario.namespaces.iter().find(|own| own.name == namespace.name) {
                 writer.clients("[namespace.clients]", &own.clients);
                 if let Some(workload) = &own.workload {
@@ -135,78 +116,6 @@ impl System {
             }
         }
         writer
-    }
-
-    fn write_system(&self, defaults: &System, writer: &mut TomlWriter) {
-        writer.table("[system]");
-        if self.members.is_empty() {
-            writer.entry_unless_default("quorum_size", &self.quorum_size, &defaults.quorum_size, usize::to_string);
-        }
-        writer.entry("decision_making", quoted(self.decision_making.0.traits.name));
-        writer.strings("lead", &self.lead);
-        writer.entry_unless_default("peer_management", &self.peer_management, &PeerManagement::Dynamic, |_| quoted("static"));
-        writer.entry_unless_default("order", &self.order, &Order::Total, format_order);
-        writer.path("data_dir", &self.data_dir);
-        writer.entry_unless_default("cluster_token", &self.cluster_token, &defaults.cluster_token, |token| quoted(token));
-        writer.table("[network]");
-        match self.network {
-            Network::InProcess => writer.entry("protocol", quoted("in-process")),
-            Network::Stream { volume: Volume::Thrifty, .. } => writer.entry("volume", quoted("thrifty")),
-            Network::Stream { .. } => {}
-        }
-        if let Quorums::Counts { prepare, accept, fast } = self.quorums {
-            writer.table("[quorums]");
-            writer.entry("prepare", prepare);
-            writer.entry("accept", accept);
-            writer.entry("fast", fast);
-        }
-        writer.table("[etcd]");
-        writer.string("namespace", &self.etcd_namespace);
-        writer.table("[goals]");
-        if let Some(latency) = &self.goals.write_latency {
-            writer.entry("write_latency", format_duration(latency));
-        }
-        writer.entry_unless_default("regions_lost", &self.goals.regions_lost, &0, usize::to_string);
-    }
-
-    fn write_limits(&self, writer: &mut TomlWriter) {
-        let (actual, defaults) = (&self.timeouts, Timeouts::default());
-        writer.table("[timeouts]");
-        writer.entry_unless_default("heartbeat", &actual.heartbeat, &defaults.heartbeat, format_duration);
-        writer.entry_unless_default("election", &actual.election, &defaults.election, format_duration);
-        writer.entry_unless_default("request", &actual.request, &defaults.request, format_duration);
-        writer.entry_unless_default("stop", &actual.stop, &defaults.stop, format_duration);
-        let (actual, defaults) = (&self.limits, Limits::default());
-        writer.table("[limits]");
-        writer.entry_unless_default("request_bytes_max", &actual.request_bytes_max, &defaults.request_bytes_max, usize::to_string);
-        writer.entry_unless_default("batch_bytes_max", &actual.batch_bytes_max, &defaults.batch_bytes_max, usize::to_string);
-        writer.entry_unless_default(
-            "batches_in_flight_max",
-            &actual.batches_in_flight_max,
-            &defaults.batches_in_flight_max,
-            usize::to_string,
-        );
-        writer.entry_unless_default("pending_commands_max", &actual.pending_commands_max, &defaults.pending_commands_max, usize::to_string);
-        writer.entry_unless_default("retained_bytes_max", &actual.retained_bytes_max, &defaults.retained_bytes_max, usize::to_string);
-        writer.entry_unless_default("value_cache_bytes", &actual.value_cache_bytes, &defaults.value_cache_bytes, usize::to_string);
-        writer.entry_unless_default("quota_bytes", &actual.quota_bytes, &defaults.quota_bytes, u64::to_string);
-        writer.entry_unless_default("checkpoint_bytes", &actual.checkpoint_bytes, &defaults.checkpoint_bytes, u64::to_string);
-    }
-
-    fn write_security(&self, defaults: &System, writer: &mut TomlWriter) {
-        let (actual, defaults) = (&self.security, &defaults.security);
-        writer.table("[security]");
-        writer.entry_unless_default("insecure", &self.insecure, &false, bool::to_string);
-        writer.strings("cipher_suites", &actual.rules.cipher_suites);
-        writer.entry_unless_default("tls_version_min", &actual.rules.version_min, &defaults.rules.version_min, |version| {
-            quoted(version.name())
-        });
-        writer.entry_unless_default("tls_version_max", &actual.rules.version_max, &defaults.rules.version_max, |version| {
-            quoted(version.name())
-        });
-        writer.entry_unless_default("self_signed_years", &actual.self_signed_years, &defaults.self_signed_years, u32::to_string);
-        writer.tls("[security.client]", &actual.client);
-        writer.tls("[security.peer]", &actual.peer);
     }
 }
 
@@ -241,11 +150,14 @@ impl Scenario {
     }
 }
 
-fn format_order(order: &Order) -> String {
-    quoted(match order {
-        Order::Total => "total",
-        Order::PerKey => "per-key",
-    })
+pub(crate) fn format_value(value: &Value) -> String {
+    match value {
+        Value::Boolean(flag) => flag.to_string(),
+        Value::Integer(number) => number.to_string(),
+        Value::Duration(duration) => format_duration(duration),
+        Value::Text(text) => quoted(text),
+        Value::Texts(texts) => format_list(texts),
+    }
 }
 
 /// Formats a duration in a readable unit, or in nanoseconds if that unit would lose precision.
@@ -282,7 +194,7 @@ fn format_key(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Goals, Leadership, Link, Member, Namespace, Optimistic, Region, Security};
+    use crate::{Goals, Leadership, Level, Limits, Network, Optimistic, Order, PeerManagement, Security, Timeouts};
 
     fn assert_round_trip(system: &System) {
         let text = system.to_toml();

@@ -4,6 +4,7 @@
 //! value; the disk and the network are checked when a node starts.
 
 use crate::regions::identity;
+use crate::schema::{self, Field};
 use crate::spelling::nearest;
 use crate::{Finding, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
 use concur_core::{Family, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, show_duration as show};
@@ -458,10 +459,8 @@ fn total_weight(system: &System, set: ReplicaSet) -> u64 {
 }
 
 fn check_durations(system: &System, out: &mut Vec<Finding>) {
-    let timeouts = &system.timeouts;
-    let named =
-        [("heartbeat", timeouts.heartbeat), ("election", timeouts.election), ("request", timeouts.request), ("stop", timeouts.stop)];
-    let timeouts = named.into_iter().map(|(name, duration)| (format!("timeouts.{name}"), duration));
+    let timeouts = schema::TIMEOUTS.iter();
+    let timeouts = timeouts.filter_map(|key| Some((format!("timeouts.{}", key.name), Duration::from_value((key.get)(system)?)?)));
     let links = system.links.iter().enumerate().map(|(i, link)| (format!("link[{i}].round_trip"), link.round_trip));
     let goal = system.goals.write_latency.map(|goal| ("goals.write_latency".to_owned(), goal));
     for (field, duration) in timeouts.chain(links).chain(goal).filter(|(_, duration)| *duration > DURATION_MAX) {
@@ -478,17 +477,9 @@ fn check_durations(system: &System, out: &mut Vec<Finding>) {
 
 fn check_timeouts(system: &System, out: &mut Vec<Finding>) {
     let timeouts = &system.timeouts;
-    for (name, duration) in [("heartbeat", timeouts.heartbeat), ("election", timeouts.election), ("request", timeouts.request)] {
-        if duration.is_zero() {
-            let what = format!("`{name}` is zero");
-            out.push(Finding::error(
-                "C042",
-                format!("timeouts.{name}"),
-                what,
-                "the timer would expire before any message arrives",
-                "remove the key to use the default",
-            ));
-        }
+    for name in schema::TIMEOUTS.iter().filter(|key| key.is_invalid_zero(system)).map(|key| key.name) {
+        let why = "the timer would expire before any message arrives";
+        out.push(Finding::error("C042", format!("timeouts.{name}"), format!("`{name}` is zero"), why, "remove the key to use the default"));
     }
     if timeouts.heartbeat >= timeouts.election {
         let what = format!(
@@ -535,15 +526,7 @@ fn check_timeouts(system: &System, out: &mut Vec<Finding>) {
 
 fn check_limits(system: &System, out: &mut Vec<Finding>) {
     let limits = &system.limits;
-    let all = [
-        ("request_bytes_max", limits.request_bytes_max as u64),
-        ("batch_bytes_max", limits.batch_bytes_max as u64),
-        ("batches_in_flight_max", limits.batches_in_flight_max as u64),
-        ("pending_commands_max", limits.pending_commands_max as u64),
-        ("quota_bytes", limits.quota_bytes),
-        ("checkpoint_bytes", limits.checkpoint_bytes),
-    ];
-    for (name, _) in all.into_iter().filter(|(_, value)| *value == 0) {
+    for name in schema::LIMITS.iter().filter(|key| key.is_invalid_zero(system)).map(|key| key.name) {
         let why = "no request could be served";
         out.push(Finding::error("C042", format!("limits.{name}"), format!("`{name}` is zero"), why, "remove the key to use the default"));
     }
@@ -676,7 +659,7 @@ impl System {
 }
 
 /// The result of [`System::validate`] for a valid system.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub struct Report {
     /// Settings that are allowed but probably unintended.
     pub warnings: Vec<Finding>,

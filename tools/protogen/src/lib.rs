@@ -5,7 +5,7 @@
 
 use prost::Message;
 use std::path::{Path, PathBuf};
-use std::{env, fs, process};
+use std::{env, fs};
 
 const PROTO_CRATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/concur-proto");
 const PROTOS: [&str; 9] = [
@@ -52,13 +52,13 @@ fn checked_in_descriptors_are_what_the_protos_say() {
 
 #[test]
 fn checked_in_text_is_what_the_protos_say() {
-    let fresh = env::temp_dir().join(format!("concur-proto-{}", process::id()));
-    fs::create_dir_all(&fresh).expect("a temporary directory");
-    generate(&fresh);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let fresh = directory.path();
+    generate(fresh);
     let kept = PathBuf::from(PROTO_CRATE).join("src/generated");
     let write = env::var_os("CONCUR_TEST_WRITE").is_some();
     let mut names = Vec::new();
-    for entry in fs::read_dir(&fresh).expect("the generated files") {
+    for entry in fs::read_dir(fresh).expect("the generated files") {
         let name = entry.expect("a generated file").file_name();
         let text = fs::read_to_string(fresh.join(&name)).expect("generated text");
         if write {
@@ -68,7 +68,6 @@ fn checked_in_text_is_what_the_protos_say() {
         assert!(old == text, "{} is stale: run `cargo xtask bless`", name.display());
         names.push(name);
     }
-    fs::remove_dir_all(&fresh).expect("the temporary directory goes away");
     let strays = fs::read_dir(&kept).expect("checked-in files").count();
     assert_eq!(strays, names.len(), "src/generated holds a file that no .proto makes");
 }

@@ -337,12 +337,11 @@ fn overlap(page: u64, span: Range<u64>) -> (Range<usize>, Range<usize>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::temp_dir::TempDir;
     use concur_core::Rng;
 
     #[test]
     fn reads_see_every_write_and_a_failed_file_never_changes() {
-        let scratch = TempDir::new("paced");
+        let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("file");
         let file = PacedFile::new(File::create_new(&path).expect("creates")).expect("opens");
         let (mut model, mut durable, mut rng) = (Vec::new(), Vec::new(), Rng::new(5));

@@ -7,7 +7,6 @@ use std::sync::mpsc::{self, Receiver};
 use concur_core::StoredState;
 
 use super::*;
-use crate::temp_dir::TempDir;
 
 const G: GroupId = GroupId(1);
 const H: GroupId = GroupId(2);
@@ -39,7 +38,7 @@ fn format_state(reader: &dyn EngineReader, group: GroupId) -> String {
 }
 
 fn with_each_engine(check: impl Fn(&mut dyn Engine)) {
-    let scratch = TempDir::new("engine");
+    let scratch = tempfile::tempdir().unwrap();
     check(&mut MemoryEngine::default());
     check(&mut RedbEngine::open(&scratch.path().join("state.redb"), CACHE_BYTES).expect("opens"));
     check(&mut packed::open(&scratch.path().join("packed.redb")));
@@ -112,7 +111,7 @@ fn install_replaces_the_state_atomically() {
 
 #[test]
 fn restart_keeps_durable_writes_and_drops_unfinished_installs() {
-    let scratch = TempDir::new("engine-restart");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
     engine.apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
@@ -133,7 +132,7 @@ fn restart_keeps_durable_writes_and_drops_unfinished_installs() {
 
 #[test]
 fn rewrite_replaces_the_file_atomically() {
-    let scratch = TempDir::new("engine-anew");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
     engine.apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
@@ -163,7 +162,7 @@ fn state_after_crash(path: &std::path::Path) -> String {
 
 #[test]
 fn stalled_engine_serves_reads_and_reports_nothing_durable() {
-    let scratch = TempDir::new("engine-stalled");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
     engine.apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
@@ -185,7 +184,7 @@ fn stalled_engine_serves_reads_and_reports_nothing_durable() {
 
 #[test]
 fn stored_state_handle_shows_one_generation() {
-    let scratch = TempDir::new("engine-image");
+    let scratch = tempfile::tempdir().unwrap();
     let mut engine = RedbEngine::open(&scratch.path().join("state.redb"), CACHE_BYTES).expect("opens");
     let first = engine.stored_state(G, 0).expect("reads");
     let handles = [first.clone(), first.next_generation(), first.next_generation().next_generation()];
@@ -204,7 +203,7 @@ fn stored_state_handle_shows_one_generation() {
 
 #[test]
 fn discard_unfinished_removes_only_files_without_magic_number() {
-    let scratch = TempDir::new("engine-unfinished");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     assert!(!RedbEngine::discard_unfinished(&path).expect("a missing file is not an error"));
     std::fs::write(&path, vec![0; 1 << 16]).expect("writes");
@@ -296,7 +295,7 @@ impl Engine for GatedEngine {
 
 #[test]
 fn compaction_frees_space_unless_a_view_is_held() {
-    let scratch = TempDir::new("compact");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
     let large = "v".repeat(100_000);
@@ -369,7 +368,7 @@ fn thread_queue_is_bounded_in_bytes() {
 /// A flipped bit, a zeroed sector or a truncation is either detected on open or has no effect.
 #[test]
 fn corruption_is_rejected_on_open_or_harmless() {
-    let scratch = TempDir::new("engine-damage");
+    let scratch = tempfile::tempdir().unwrap();
     let (closed, crashed, corrupted) =
         (scratch.path().join("state.redb"), scratch.path().join("left.redb"), scratch.path().join("hurt.redb"));
     let expected = write_test_files(&closed, &crashed);

@@ -715,7 +715,7 @@ fn crash_before_recording_a_new_segment_loses_nothing() {
 
 #[test]
 fn file_disk_keeps_the_log_over_restarts() {
-    let directory = crate::temp_dir::TempDir::new("log-files");
+    let directory = tempfile::tempdir().unwrap();
     let options = LogOptions { segment_bytes: 64 << 10, ..options() };
     let mut expected: Vec<Vec<u8>> = Vec::new();
     for round in 0..4u32 {
@@ -742,7 +742,7 @@ fn file_disk_keeps_the_log_over_restarts() {
 
 #[test]
 fn file_disk_removes_only_unfinished_files() {
-    let directory = crate::temp_dir::TempDir::new("log-sweep");
+    let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("8000000000000001.tmp"), b"half").expect("writes");
     std::fs::write(directory.path().join("notes.txt"), b"mine").expect("writes");
     let disk = FileDisk::open(directory.path()).expect("opens the directory");

@@ -1,6 +1,7 @@
 //! Listeners and dialers accept and reject the same certificate chains as Go's `crypto/x509`.
 
-use crate::common::{ScratchDir, TestCa, dial, dialer, listen, options};
+use crate::common::{TestCa, dial, dialer, listen, options};
+use concur_testkit::TempDir;
 use concur_tls::{ServerTls, TlsOptions, TlsPolicy};
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
 use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign};
@@ -174,13 +175,13 @@ async fn assert_chain(name: &str, roots: &[Change], intermediates: &[&[Change]],
 
 /// Presents a chain to a listener and to a dialer, both of which trust `trusted`.
 async fn assert_files(name: &str, trusted: &str, chain: &str, key: &KeyPair, expected: (bool, bool)) {
-    let scratch = ScratchDir::new(&format!("chain-{name}"));
+    let scratch = TempDir::new(&format!("chain-{name}"));
     let write = |file: &str, text: &str| {
-        std::fs::write(scratch.0.join(file), text).unwrap();
-        scratch.0.join(file)
+        std::fs::write(scratch.join(file), text).unwrap();
+        scratch.join(file)
     };
     let (tested, trusted_ca_file) = ((write("chain.pem", chain), write("key.pem", &key.serialize_pem())), write("trusted.pem", trusted));
-    let ca = TestCa::new(&scratch.0, "other");
+    let ca = TestCa::new(&scratch, "other");
     let verifier = TlsOptions { trusted_ca_file, ..options(&ca.sign("verifier", "verifier", "localhost", 1), None) };
     let presenter = options(&tested, Some(&ca));
     let connect = async |server: &TlsOptions, client: &TlsOptions| {

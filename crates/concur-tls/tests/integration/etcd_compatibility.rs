@@ -1,6 +1,7 @@
 //! Concur accepts and rejects the same certificates as etcd, in the forms that occur in practice.
 
-use crate::common::{ScratchDir, TestCa, dial, dialer, listen, options};
+use crate::common::{TestCa, dial, dialer, listen, options};
+use concur_testkit::TempDir;
 use concur_tls::{ClientName, ServerTls, TlsOptions, TlsPolicy, Version};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -20,22 +21,22 @@ fn parameters(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Certif
     parameters
 }
 
-fn write_pair(scratch: &ScratchDir, file: &str, certificates: &str, key: &KeyPair) -> CertAndKeyPaths {
-    let pair = (scratch.0.join(format!("{file}.crt")), scratch.0.join(format!("{file}.key")));
+fn write_pair(scratch: &TempDir, file: &str, certificates: &str, key: &KeyPair) -> CertAndKeyPaths {
+    let pair = (scratch.join(format!("{file}.crt")), scratch.join(format!("{file}.key")));
     std::fs::write(&pair.0, certificates).unwrap();
     std::fs::write(&pair.1, key.serialize_pem()).unwrap();
     pair
 }
 
 /// Writes a self-signed certificate and its key.
-fn self_signed_pair(scratch: &ScratchDir, name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertAndKeyPaths {
+fn self_signed_pair(scratch: &TempDir, name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertAndKeyPaths {
     let key = KeyPair::generate().unwrap();
     write_pair(scratch, name, &parameters(name, change).self_signed(&key).unwrap().pem(), &key)
 }
 
 /// Writes a CA-signed certificate and its key.
 fn signed_pair(
-    scratch: &ScratchDir,
+    scratch: &TempDir,
     issuer: &Issuer<'_, KeyPair>,
     name: &str,
     change: impl FnOnce(&mut CertificateParams),
@@ -63,7 +64,7 @@ fn fixture_path(file: &str) -> PathBuf {
 
 #[tokio::test]
 async fn one_self_signed_certificate_serves_both_sides() {
-    let scratch = ScratchDir::new("one");
+    let scratch = TempDir::new("one");
     let an_hour_ago = OffsetDateTime::now_utc() - Duration::hours(1);
     let usage = |usage| move |parameters: &mut CertificateParams| parameters.extended_key_usages = vec![usage];
     let make_ca = |parameters: &mut CertificateParams| parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -93,12 +94,12 @@ async fn one_self_signed_certificate_serves_both_sides() {
 
 #[tokio::test]
 async fn trusted_non_ca_certificate_cannot_sign_others() {
-    let scratch = ScratchDir::new("no-others");
+    let scratch = TempDir::new("no-others");
     let server = self_signed_pair(&scratch, "server", |_| ());
     for is_ca in [IsCa::NoCa, IsCa::ExplicitNoCa] {
         let key = KeyPair::generate().unwrap();
         let alice = CertifiedIssuer::self_signed(parameters("alice", |parameters| parameters.is_ca = is_ca), key).unwrap();
-        let trusted = scratch.0.join("trusted.pem");
+        let trusted = scratch.join("trusted.pem");
         std::fs::write(&trusted, alice.pem() + &std::fs::read_to_string(&server.0).unwrap()).unwrap();
         let forged = signed_pair(&scratch, &alice, "root", |_| ());
         let own = write_pair(&scratch, "alice", &alice.pem(), alice.key());
@@ -118,8 +119,8 @@ async fn trusted_non_ca_certificate_cannot_sign_others() {
 
 #[tokio::test]
 async fn ca_certificate_is_accepted_as_leaf() {
-    let scratch = ScratchDir::new("calls");
-    let ca = TestCa::new(&scratch.0, "ca");
+    let scratch = TempDir::new("calls");
+    let ca = TestCa::new(&scratch, "ca");
     // `openssl req -x509 -CA` generates such certificates.
     let make_ca = |parameters: &mut CertificateParams| parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let pair = signed_pair(&scratch, &ca.issuer, "sub", make_ca);
@@ -127,7 +128,7 @@ async fn ca_certificate_is_accepted_as_leaf() {
         authenticated_name(mutual_tls_options(&pair, &ca.file()), mutual_tls_options(&pair, &ca.file())).await.as_deref(),
         Ok("sub")
     );
-    let other = TestCa::new(&scratch.0, "other");
+    let other = TestCa::new(&scratch, "other");
     let forged = signed_pair(&scratch, &other.issuer, "forged", make_ca);
     authenticated_name(mutual_tls_options(&pair, &ca.file()), TlsOptions { trusted_ca_file: ca.file(), ..options(&forged, None) })
         .await
@@ -136,7 +137,7 @@ async fn ca_certificate_is_accepted_as_leaf() {
 
 #[tokio::test]
 async fn version_1_client_certificates_are_accepted() {
-    let scratch = ScratchDir::new("version-1");
+    let scratch = TempDir::new("version-1");
     let server = self_signed_pair(&scratch, "server", |_| ());
     let client = (fixture_path("first-version.crt"), fixture_path("first-version.key"));
     let client = TlsOptions { trusted_ca_file: server.0.clone(), ..options(&client, None) };
@@ -165,8 +166,8 @@ async fn p521_keys_are_supported() {
 
 #[tokio::test]
 async fn last_common_name_wins_and_missing_name_is_empty() {
-    let scratch = ScratchDir::new("common-names");
-    let ca = TestCa::new(&scratch.0, "ca");
+    let scratch = TempDir::new("common-names");
+    let ca = TestCa::new(&scratch, "ca");
     let server = ca.sign("server", "server", "localhost", 1);
     // A second common name, given by its OID so that rcgen does not deduplicate it.
     let second_common_name = || DnType::CustomDnType(vec![2, 5, 4, 3]);
@@ -184,14 +185,14 @@ async fn last_common_name_wins_and_missing_name_is_empty() {
 
 #[tokio::test]
 async fn revoked_intermediate_is_rejected() {
-    let scratch = ScratchDir::new("revoked");
+    let scratch = TempDir::new("revoked");
     // The CA's key usage allows signing certificates, but not CRLs.
     let signing_ca = |parameters: &mut CertificateParams| {
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     };
     let root = CertifiedIssuer::self_signed(parameters("root", signing_ca), KeyPair::generate().unwrap()).unwrap();
-    let trusted = scratch.0.join("root.pem");
+    let trusted = scratch.join("root.pem");
     std::fs::write(&trusted, root.pem()).unwrap();
     let server = signed_pair(&scratch, &root, "server", |_| ());
     let intermediate = |serial: u64| {
@@ -222,7 +223,7 @@ async fn revoked_intermediate_is_rejected() {
     let signer = KeyPair::generate().unwrap();
     let list = list.signed_by(&Issuer::new(parameters("root", |_| ()), signer)).unwrap();
     for (file, bytes) in [("list.pem", list.pem().unwrap().into_bytes()), ("list.der", list.der().to_vec())] {
-        let crl_file = scratch.0.join(file);
+        let crl_file = scratch.join(file);
         std::fs::write(&crl_file, bytes).unwrap();
         let server = TlsOptions { crl_file, ..mutual_tls_options(&server, &trusted) };
         assert_eq!(authenticated_name(server.clone(), good.clone()).await.as_deref(), Ok("good"), "{file}");
@@ -232,8 +233,8 @@ async fn revoked_intermediate_is_rejected() {
 
 #[tokio::test]
 async fn pem_formatting_variants_are_accepted() {
-    let scratch = ScratchDir::new("saved");
-    let root = TestCa::new(&scratch.0, "root");
+    let scratch = TempDir::new("saved");
+    let root = TestCa::new(&scratch, "root");
     let signing_ca = |parameters: &mut CertificateParams| parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let intermediate = CertifiedIssuer::signed_by(parameters("between", signing_ca), KeyPair::generate().unwrap(), &root.issuer).unwrap();
     let pair = signed_pair(&scratch, &intermediate, "server", |_| ());
@@ -251,15 +252,15 @@ async fn pem_formatting_variants_are_accepted() {
     ];
     for (variant, save) in variants {
         let paths = [("saved.crt", &chain), ("saved.key", &key), ("saved.pem", &ca)].map(|(file, text)| {
-            std::fs::write(scratch.0.join(file), save(text)).unwrap();
-            scratch.0.join(file)
+            std::fs::write(scratch.join(file), save(text)).unwrap();
+            scratch.join(file)
         });
         let [certificate, key, trusted] = paths;
         let all = mutual_tls_options(&(certificate, key), &trusted);
         assert_eq!(authenticated_name(all.clone(), all).await.as_deref(), Ok("server"), "{variant}");
     }
     // One file with the key first and the leaf after its intermediate.
-    let one = scratch.0.join("one.pem");
+    let one = scratch.join("one.pem");
     std::fs::write(&one, key + &intermediate.pem() + &chain).unwrap();
     let all = mutual_tls_options(&(one.clone(), one), &root.file());
     assert_eq!(authenticated_name(all.clone(), all).await.as_deref(), Ok("server"));
@@ -267,11 +268,11 @@ async fn pem_formatting_variants_are_accepted() {
 
 #[test]
 fn unusable_files_are_rejected_with_a_fix() {
-    let scratch = ScratchDir::new("remedy");
+    let scratch = TempDir::new("remedy");
     let pair = self_signed_pair(&scratch, "server", |_| ());
     let text = std::fs::read_to_string(&pair.0).unwrap();
     let error_for = |name: &str, bytes: &[u8], as_key: bool| {
-        let path = scratch.0.join(name);
+        let path = scratch.join(name);
         std::fs::write(&path, bytes).unwrap();
         let pair = if as_key { (pair.0.clone(), path) } else { (path, pair.1.clone()) };
         ServerTls::new(options(&pair, None), TlsPolicy::default()).unwrap_err().to_string()

@@ -1,6 +1,7 @@
 //! Tests of listeners and dialers on real sockets, with generated certificates.
 
-use crate::common::{ScratchDir, TestCa, dial, dialer, echo, listen, options};
+use crate::common::{TestCa, dial, dialer, echo, listen, options};
+use concur_testkit::TempDir;
 use concur_tls::{ClientName, Dialer, ServerTls, Stream, TlsError, TlsOptions, TlsPolicy, self_signed};
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use std::path::Path;
@@ -15,8 +16,8 @@ fn server_certificate(stream: &Stream) -> Vec<u8> {
 
 #[tokio::test]
 async fn mutual_tls_authenticates_both_sides() {
-    let scratch = ScratchDir::new("both");
-    let (ca, other) = (TestCa::new(&scratch.0, "ca"), TestCa::new(&scratch.0, "other"));
+    let scratch = TempDir::new("both");
+    let (ca, other) = (TestCa::new(&scratch, "ca"), TestCa::new(&scratch, "other"));
     let server = ca.sign("server", "server", "localhost", 1);
     let tls = ServerTls::new(TlsOptions { client_cert_auth: true, ..options(&server, Some(&ca)) }, TlsPolicy::default()).unwrap();
     let (address, mut names) = listen(tls).await;
@@ -38,10 +39,10 @@ async fn mutual_tls_authenticates_both_sides() {
 
 #[tokio::test]
 async fn allowed_names_and_revocation_are_enforced() {
-    let scratch = ScratchDir::new("names");
-    let ca = TestCa::new(&scratch.0, "ca");
+    let scratch = TempDir::new("names");
+    let ca = TestCa::new(&scratch, "ca");
     let server = ca.sign("server", "server", "localhost", 1);
-    let crl = scratch.0.join("crl.pem");
+    let crl = scratch.join("crl.pem");
     let now = OffsetDateTime::now_utc();
     let revoked = |serial: u64| RevokedCertParams {
         serial_number: SerialNumber::from(serial),
@@ -86,8 +87,8 @@ async fn allowed_names_and_revocation_are_enforced() {
 
 #[tokio::test]
 async fn replaced_files_apply_to_new_connections() {
-    let scratch = ScratchDir::new("rotate");
-    let ca = TestCa::new(&scratch.0, "ca");
+    let scratch = TempDir::new("rotate");
+    let ca = TestCa::new(&scratch, "ca");
     let server = ca.sign("server", "first", "localhost", 1);
     let (address, _names) = listen(ServerTls::new(options(&server, None), TlsPolicy::default()).unwrap()).await;
     let dialer = dialer(TlsOptions { trusted_ca_file: ca.file(), ..TlsOptions::default() });
@@ -98,23 +99,23 @@ async fn replaced_files_apply_to_new_connections() {
     echo(&mut before).await.expect("an open connection is unaffected");
     // With a mismatched pair or a missing certificate, the last valid files stay in use.
     ca.sign("another", "another", "localhost", 3);
-    std::fs::copy(scratch.0.join("another.crt"), &server.0).unwrap();
+    std::fs::copy(scratch.join("another.crt"), &server.0).unwrap();
     assert_eq!(server_certificate(&dial(&dialer, address).await.unwrap()), server_certificate(&after));
     std::fs::remove_file(&server.0).unwrap();
     assert_eq!(server_certificate(&dial(&dialer, address).await.unwrap()), server_certificate(&after));
-    std::fs::copy(scratch.0.join("another.crt"), &server.0).unwrap();
-    std::fs::copy(scratch.0.join("another.key"), &server.1).unwrap();
+    std::fs::copy(scratch.join("another.crt"), &server.0).unwrap();
+    std::fs::copy(scratch.join("another.key"), &server.1).unwrap();
     assert_ne!(server_certificate(&dial(&dialer, address).await.unwrap()), server_certificate(&after));
     // The dialer's CA file is reloaded too.
-    let next = TestCa::new(&scratch.0, "ca");
+    let next = TestCa::new(&scratch, "ca");
     next.sign("server", "third", "localhost", 4);
     dial(&dialer, address).await.unwrap();
 }
 
 #[tokio::test]
 async fn stalled_handshakes_do_not_block_other_clients() {
-    let scratch = ScratchDir::new("silent");
-    let ca = TestCa::new(&scratch.0, "ca");
+    let scratch = TempDir::new("silent");
+    let ca = TestCa::new(&scratch, "ca");
     let server = ca.sign("server", "server", "localhost", 1);
     let (address, _names) = listen(ServerTls::new(options(&server, None), TlsPolicy::default()).unwrap()).await;
     let mut silent = Vec::new();
@@ -128,11 +129,11 @@ async fn stalled_handshakes_do_not_block_other_clients() {
 
 #[tokio::test]
 async fn self_signed_certificate_is_reused_and_usable() {
-    let scratch = ScratchDir::new("made");
+    let scratch = TempDir::new("made");
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let pair = self_signed(&scratch.0.join("tls"), &hosts, 1).unwrap();
+    let pair = self_signed(&scratch.join("tls"), &hosts, 1).unwrap();
     let original = std::fs::read(&pair.0).unwrap();
-    assert_eq!(self_signed(&scratch.0.join("tls"), &hosts, 1).unwrap(), pair);
+    assert_eq!(self_signed(&scratch.join("tls"), &hosts, 1).unwrap(), pair);
     assert_eq!(std::fs::read(&pair.0).unwrap(), original, "the existing certificate is reused");
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&pair.1).unwrap().permissions());
     assert_eq!(mode & 0o077, 0, "only the owner can read the key");
@@ -145,12 +146,12 @@ async fn self_signed_certificate_is_reused_and_usable() {
 
 #[test]
 fn invalid_files_are_rejected_with_a_fix() {
-    let scratch = ScratchDir::new("wrong");
-    let ca = TestCa::new(&scratch.0, "ca");
+    let scratch = TempDir::new("wrong");
+    let ca = TestCa::new(&scratch, "ca");
     let (one, two) = (ca.sign("one", "one", "localhost", 1), ca.sign("two", "two", "localhost", 2));
-    let text = scratch.0.join("text");
+    let text = scratch.join("text");
     std::fs::write(&text, "not a certificate").unwrap();
-    let missing = scratch.0.join("missing");
+    let missing = scratch.join("missing");
     let error_for = |certificate: &Path, key: &Path, ca_file: &Path| -> String {
         let options =
             TlsOptions { cert_file: certificate.into(), key_file: key.into(), trusted_ca_file: ca_file.into(), ..TlsOptions::default() };
@@ -173,8 +174,8 @@ fn invalid_files_are_rejected_with_a_fix() {
 
 #[tokio::test]
 async fn a_dialer_checks_the_allowed_names_of_the_server() {
-    let scratch = ScratchDir::new("server-names");
-    let ca = TestCa::new(&scratch.0, "ca");
+    let scratch = TempDir::new("server-names");
+    let ca = TestCa::new(&scratch, "ca");
     let pair = ca.sign("server", "server", "localhost", 1);
     let (address, _names) = listen(ServerTls::new(options(&pair, None), TlsPolicy::default()).unwrap()).await;
     let by_name = |name: &str| dialer(TlsOptions { allowed_names: vec![name.into()], ..options(&pair, Some(&ca)) });

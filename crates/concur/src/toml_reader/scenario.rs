@@ -1,6 +1,7 @@
 //! Parses the scenario tables: clients, candidates, workload and failures.
 
 use super::{Reader, Section};
+use crate::schema::{Kind, set_read_level};
 use crate::{Api, FailureScenario, Feature, Finding, NamespaceScenario, Order, Scenario, Workload};
 use concur_decision::DecisionMaking;
 use toml::de::DeValue;
@@ -24,7 +25,7 @@ impl<'t> Reader<'t> {
             scenario.clients = self.client_shares(&section);
         }
         if let Some(mut section) = self.table(top, "candidates") {
-            self.strings(&mut section, "regions", &mut scenario.candidates.regions);
+            self.read(&mut section, "regions", Kind::Texts, &mut scenario.candidates.regions);
             self.replica_counts(&mut section, "replicas", &mut scenario.candidates.replicas);
             scenario.candidates.strategies = self.strategies(&mut section);
             self.report_unknown_keys(section);
@@ -48,7 +49,7 @@ impl<'t> Reader<'t> {
 
     /// Parses a workload. Missing keys keep their values from `workload`.
     fn workload(&mut self, mut section: Section<'t>, mut workload: Workload) -> Workload {
-        self.count(&mut section, "clients", &mut workload.clients);
+        self.read(&mut section, "clients", Kind::Count, &mut workload.clients);
         let mut rate = 0.0;
         if self.number(&mut section, "rate", 1e9, "a number of operations per second", &mut rate) || section.has("clients") {
             workload.rate = Some(rate).filter(|rate| *rate > 0.0);
@@ -56,9 +57,15 @@ impl<'t> Reader<'t> {
         self.fraction(&mut section, "reads", &mut workload.reads);
         self.fraction(&mut section, "conflicts", &mut workload.conflicts);
         self.fraction(&mut section, "conflicting_clients", &mut workload.conflicting_clients);
-        self.read_level(&mut section, "level", &mut workload.level, &mut workload.freshness);
-        self.size(&mut section, "value_bytes", &mut workload.value_bytes);
-        self.keyword(&mut section, "api", &Api::NAMES.map(|(name, api)| (name, Some(api))), &mut workload.api);
+        let mut level = workload.read_level();
+        if self.read(&mut section, "level", Kind::ReadLevel, &mut level) {
+            set_read_level(&mut workload.level, &mut workload.freshness, level);
+        }
+        self.read(&mut section, "value_bytes", Kind::Size, &mut workload.value_bytes);
+        let mut api = String::new();
+        if self.read(&mut section, "api", Kind::Text, &mut api) {
+            workload.api = self.one_of(section.field("api"), &api, &Api::NAMES).or(workload.api);
+        }
         let mut needs = Vec::new();
         self.strings_or_one(&mut section, "needs", &mut needs);
         if section.has("needs") {
@@ -107,9 +114,9 @@ impl<'t> Reader<'t> {
     fn failure(&mut self, mut section: Section<'t>) -> Option<FailureScenario> {
         let (mut lost, mut cut, mut slow, mut slow_disk) = (Vec::new(), Vec::new(), String::new(), String::new());
         self.strings_or_one(&mut section, "lose", &mut lost);
-        self.string(&mut section, "slow_disk", &mut slow_disk);
-        self.string(&mut section, "slow", &mut slow);
-        self.strings(&mut section, "cut", &mut cut);
+        self.read(&mut section, "slow_disk", Kind::Text, &mut slow_disk);
+        self.read(&mut section, "slow", Kind::Text, &mut slow);
+        self.read(&mut section, "cut", Kind::Texts, &mut cut);
         let failure = match (&lost[..], &cut[..], slow.as_str(), slow_disk.as_str()) {
             ([_, ..], [], "", "") => Some(FailureScenario::Lose(lost)),
             ([], [a, b], "", "") => Some(FailureScenario::Cut(a.clone(), b.clone())),
@@ -132,7 +139,7 @@ impl<'t> Reader<'t> {
     fn strings_or_one(&mut self, section: &mut Section<'t>, key: &'static str, into: &mut Vec<String>) {
         match section.get(key).map(|value| value.get_ref()) {
             Some(DeValue::String(one)) => into.push(one.to_string()),
-            _ => self.strings(section, key, into),
+            _ => _ = self.read(section, key, Kind::Texts, into),
         }
     }
 

@@ -52,9 +52,9 @@ fn writes_are_visible_on_all_members_with_every_strategy() {
 fn writes_survive_full_restart_over_streams() {
     runtime().block_on(async {
         let network = Network::Stream { protocol: Transport::Grpc, volume: Volume::Broadcast };
-        let directory = std::env::temp_dir().join(format!("concur-test-streams-{}", std::process::id()));
+        let directory = concur_testkit::TempDir::new("streams");
         let per_key = Namespace { order: Order::PerKey, ..Namespace::new("orders") };
-        let system = System { network, data_dir: directory.clone(), namespaces: vec![per_key], ..System::default() };
+        let system = System { network, data_dir: directory.to_path_buf(), namespaces: vec![per_key], ..System::default() };
         let cluster = system.concur().await.unwrap();
         let first = cluster.members()[0].store("default").unwrap();
         eventually(|| first.put("a", "1")).await;
@@ -68,7 +68,6 @@ fn writes_survive_full_restart_over_streams() {
         let orders = cluster.members()[0].store("orders").unwrap();
         assert_eq!(eventually(|| orders.get("b")).await.as_deref(), Some(&b"2"[..]));
         cluster.stop().await.unwrap();
-        std::fs::remove_dir_all(directory).unwrap();
     });
 }
 
@@ -280,7 +279,7 @@ fn deletions_survive_restart_without_change_tracking() {
     runtime().block_on(async {
         for strategy in concur::registry().iter().filter(|strategy| ["raft", "epaxos"].contains(&strategy.traits.name)) {
             let name = strategy.traits.name;
-            let directory = std::env::temp_dir().join(format!("concur-test-deletions-{name}-{}", std::process::id()));
+            let directory = concur_testkit::TempDir::new(name);
             let system = networked_system(&directory, *strategy);
             let start = |member: &'static str| system.node_with(member, |_| NameSet::default());
             let (first, second, third) = (start("n1").await.unwrap(), start("n2").await.unwrap(), start("n3").await.unwrap());
@@ -310,7 +309,6 @@ fn deletions_survive_restart_without_change_tracking() {
             for member in restarted {
                 member.stop().await.unwrap();
             }
-            std::fs::remove_dir_all(directory).unwrap();
         }
     });
 }

@@ -63,7 +63,7 @@ fn compare_with_model(stored: &dyn StoredState, model: &Model, from: &Bytes) -> 
 
 #[test]
 fn map_matches_model_before_during_and_after_packing() {
-    let scratch = TempDir::new("packing");
+    let scratch = tempfile::tempdir().unwrap();
     let (mut path, mut model, mut rng) = (scratch.path().join("state.redb"), Model::new(), Rng::new(1));
     let mut engine = RedbEngine::open(&path, CACHE_BYTES).expect("opens");
     apply_random_changes(&mut engine, &mut model, &mut rng, 0, 12_000);
@@ -92,7 +92,7 @@ fn map_matches_model_before_during_and_after_packing() {
 #[test]
 fn snapshot_parts_match_model_in_any_order() {
     for seed in 0..6 {
-        let scratch = TempDir::new("parts");
+        let scratch = tempfile::tempdir().unwrap();
         let (path, mut model, mut rng) = (scratch.path().join("state.redb"), Model::new(), Rng::new(seed));
         let (mut engine, mut first) = (RedbEngine::open(&path, CACHE_BYTES).expect("opens"), 1);
         let pack_mode = seed % 3;
@@ -130,7 +130,7 @@ fn snapshot_parts_match_model_in_any_order() {
 
 #[test]
 fn index_belongs_to_one_generation_and_is_hidden_from_views() {
-    let scratch = TempDir::new("index");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     let indexed =
         |engine: &RedbEngine| engine.stored_state(G, 0).expect("reads").index().expect("the index exists").get(b"i").expect("reads");
@@ -148,7 +148,7 @@ fn index_belongs_to_one_generation_and_is_hidden_from_views() {
 
 #[test]
 fn file_is_not_written_before_it_is_verified() {
-    let scratch = TempDir::new("early");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     open(&path).apply(&[write(G, &[("a", Some("1"))], "m1")], true).expect("applies");
     for value in ["2", "3"] {
@@ -168,7 +168,7 @@ fn file_is_not_written_before_it_is_verified() {
 /// Corrupts each page in turn with a flipped bit, a zeroed sector or a lost write.
 #[test]
 fn unverified_file_never_returns_corrupt_data() {
-    let scratch = TempDir::new("early-damage");
+    let scratch = tempfile::tempdir().unwrap();
     let (path, corrupted) = (scratch.path().join("state.redb"), scratch.path().join("hurt.redb"));
     let (mut engine, mut model, mut rng, mut earlier) = (open(&path), Model::new(), Rng::new(2), Vec::new());
     apply_random_changes(&mut engine, &mut model, &mut rng, 0, 300);
@@ -207,7 +207,7 @@ fn unverified_file_never_returns_corrupt_data() {
 #[test]
 fn corruption_found_by_defragmentation_fails_engine_and_restart() {
     use std::os::unix::fs::FileExt;
-    let scratch = TempDir::new("defragment-damage");
+    let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("state.redb");
     open(&path).apply(&[write(G, &[("a", Some(&"v".repeat(20_000)))], "m1")], true).expect("applies");
     let engine = RedbEngine::open(&path, 0).expect("opens");
@@ -223,7 +223,7 @@ fn corruption_found_by_defragmentation_fails_engine_and_restart() {
 
 #[test]
 fn blocks_fill_pages_and_removal_keeps_the_body() {
-    let scratch = TempDir::new("fill");
+    let scratch = tempfile::tempdir().unwrap();
     for value_bytes in [30, 55, 110, 210, 300, 1100] {
         let (path, count) = (scratch.path().join(format!("{value_bytes}.redb")), 2_000_000 / (16 + value_bytes));
         let mut engine = open(&path);

@@ -11,25 +11,6 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tower_service::Service;
 
-/// A temporary directory. It is removed unless the test fails.
-pub(crate) struct ScratchDir(pub(crate) PathBuf);
-
-impl ScratchDir {
-    pub(crate) fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("concur-tls-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for ScratchDir {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            let _ = std::fs::remove_dir_all(&self.0);
-        }
-    }
-}
-
 /// A CA that writes its certificates to a directory.
 pub(crate) struct TestCa {
     pub(crate) issuer: CertifiedIssuer<'static, KeyPair>,

@@ -1,0 +1,212 @@
+//! The keys of a system file, as tables with one row per key.
+//!
+//! The TOML reader with its spelling suggestions, the writer, `Serialize`, [`System::set`] and [`System::settings`] all iterate over these
+//! rows. A new limit or timeout needs a struct field, its default and a row. Diagnostics and output list the keys in row order.
+//!
+//! The scenario tables are not here: they inherit from each other, and a running system ignores them.
+
+mod key;
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub(crate) use key::{Key, Presence, Table};
+pub(crate) use value::{Field, Kind, Value};
+
+use crate::{Execution, Link, Member, Namespace, Network, Order, PeerManagement, Quorums, Region, System, Transport, Version, Volume};
+use concur_core::{Freshness, Level, Phase};
+use key::key;
+use value::Kind::{Boolean, Count, Duration, Names, ReadLevel, RegionPair, Size, Strategy, Text, Texts};
+use value::keywords;
+
+/// The tables that occur once in a file.
+pub(crate) const TABLES: &[Table] = &[
+    Table::new("system", SYSTEM),
+    Table::new("network", NETWORK),
+    Table { prepare: fix_quorum_sizes, ..Table::new("quorums", QUORUMS) },
+    Table::new("timeouts", TIMEOUTS),
+    Table::new("limits", LIMITS),
+    Table::new("goals", GOALS),
+    Table::new("etcd", ETCD),
+    Table { tables: &[Table::new("client", tls_keys!(client)), Table::new("peer", tls_keys!(peer))], ..Table::new("security", SECURITY) },
+];
+
+const SYSTEM: &[Key<System>] = &[
+    key!("quorum_size", Count, System.quorum_size, "The number of voters"),
+    key!("decision_making", Strategy, System.decision_making, "The consensus protocol").always_written(),
+    key!("lead", Names, System.lead, "The preferred leaders, as region or member names"),
+    key!("execution", EXECUTIONS, System.execution, "When a client gets the reply to a command"),
+    key!("peer_management", PEER_MANAGEMENTS, System.peer_management, "Whether the membership can change online"),
+    key!("order", ORDERS, System.order, "The order of commands in the default namespace"),
+    key!("data_dir", Text, System.data_dir, "The parent of the members' data directories"),
+    key!("cluster_token", Text, System.cluster_token, "A token that distinguishes clusters with the same members"),
+];
+
+const NETWORK: &[Key<System>] = &[
+    key!("volume", VOLUMES, volume, set_volume, "Whether messages go to all voters or only to a quorum"),
+    key!("protocol", PROTOCOLS, protocol, set_protocol, "How members exchange messages").listed_first(),
+];
+
+const QUORUMS: &[Key<System>] = &[
+    quorum_key!(prepare, "The quorum size for elections, recovery and strong reads"),
+    quorum_key!(accept, "The quorum size for writes"),
+    quorum_key!(fast, "The quorum size for fast-path writes"),
+];
+
+pub(crate) const TIMEOUTS: &[Key<System>] = &[
+    key!("heartbeat", Duration, System.timeouts.heartbeat, "The leader's heartbeat interval").nonzero(),
+    key!("election", Duration, System.timeouts.election, "The election timeout").nonzero(),
+    key!("request", Duration, System.timeouts.request, "The timeout of requests that have no deadline").nonzero(),
+    key!("stop", Duration, System.timeouts.stop, "The time that a node has to stop gracefully"),
+];
+
+pub(crate) const LIMITS: &[Key<System>] = &[
+    key!("request_bytes_max", Size, System.limits.request_bytes_max, "The maximum size of a request").nonzero(),
+    key!("batch_bytes_max", Size, System.limits.batch_bytes_max, "The maximum size of a batch").nonzero(),
+    key!("batches_in_flight_max", Count, System.limits.batches_in_flight_max, "The maximum number of uncommitted batches").nonzero(),
+    key!("pending_commands_max", Count, System.limits.pending_commands_max, "The maximum number of queued commands").nonzero(),
+    key!("retained_bytes_max", Size, System.limits.retained_bytes_max, "The amount of log retained for lagging members"),
+    key!("value_cache_bytes", Size, System.limits.value_cache_bytes, "The size of each store's value cache"),
+    key!("quota_bytes", Size, System.limits.quota_bytes, "The maximum size of a namespace's store").nonzero(),
+    key!("checkpoint_bytes", Size, System.limits.checkpoint_bytes, "The log growth that triggers a checkpoint").nonzero(),
+];
+
+const GOALS: &[Key<System>] = &[
+    key!("write_latency", Duration, System.goals.write_latency, "The maximum write latency, from any region"),
+    key!("regions_lost", Count, System.goals.regions_lost, "The number of region failures to tolerate"),
+];
+
+const ETCD: &[Key<System>] = &[key!("namespace", Text, System.etcd_namespace, "The namespace that the etcd API serves")];
+
+const SECURITY: &[Key<System>] = &[
+    key!("insecure", Boolean, System.insecure, "Whether non-loopback listeners may run without TLS"),
+    key!("cipher_suites", Texts, System.security.rules.cipher_suites, "The allowed cipher suites"),
+    key!("tls_version_min", TLS_VERSIONS, System.security.rules.version_min, "The oldest allowed TLS version"),
+    key!("tls_version_max", TLS_VERSIONS, System.security.rules.version_max, "The newest allowed TLS version"),
+    key!("self_signed_years", Count, System.security.self_signed_years, "The validity period of self-signed certificates"),
+];
+
+/// The keys of `[security.client]` and `[security.peer]`.
+macro_rules! tls_keys {
+    ($side:ident) => {
+        &[
+            key!("cert_file", Text, System.security.$side.cert_file, "The certificate"),
+            key!("key_file", Text, System.security.$side.key_file, "The certificate's private key"),
+            key!("client_cert_file", Text, System.security.$side.client_cert_file, "The certificate for outgoing connections"),
+            key!("client_key_file", Text, System.security.$side.client_key_file, "The private key for outgoing connections"),
+            key!("trusted_ca_file", Text, System.security.$side.trusted_ca_file, "The trusted CA certificates"),
+            key!("crl_file", Text, System.security.$side.crl_file, "The certificate revocation list"),
+            key!("client_cert_auth", Boolean, System.security.$side.client_cert_auth, "Whether callers must present a certificate"),
+            key!("auto", Boolean, System.security.$side.auto, "Whether to generate a self-signed certificate"),
+            key!("allowed_names", Texts, System.security.$side.allowed_names, "The allowed common names of callers"),
+            key!("allowed_hosts", Texts, System.security.$side.allowed_hosts, "The allowed host names of callers"),
+        ]
+    };
+}
+use tls_keys;
+
+/// The keys of `[regions.NAME]`.
+pub(crate) const REGION: &[Key<Region>] = &[key!("jurisdiction", Text, Region.jurisdiction, "The region's jurisdiction")];
+
+/// The keys of `[[members]]`.
+pub(crate) const MEMBER: &[Key<Member>] = &[
+    key!("name", Text, Member.name, "The member's unique name").required(),
+    key!("region", Text, Member.region, "The member's region"),
+    key!("peer", Text, Member.peer, "The peer address").required(),
+    key!("client", Text, Member.client, "The client address"),
+    key!("weight", Count, Member.weight, "The voting weight"),
+];
+
+/// The keys of `[[link]]`. The reader decides which are required, because a scenario's link may have only a bandwidth.
+pub(crate) const LINK: &[Key<Link>] = &[
+    key!("between", RegionPair, Link.between, "The two regions").always_written(),
+    key!("round_trip", Duration, Link.round_trip, "The round-trip time").always_written(),
+];
+
+/// The keys of `[[namespace]]`.
+pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
+    key!("name", Text, Namespace.name, "The namespace's unique name").required(),
+    key!("decision_making", Strategy, Namespace.decision_making, "The namespace's consensus protocol"),
+    key!("order", ORDERS, Namespace.order, "The order of commands"),
+    key!("members", Texts, Namespace.members, "The names of the voters"),
+    key!("reads", ReadLevel, Namespace::read_level, set_namespace_read_level, "The default read level"),
+    key!("jurisdiction", Text, Namespace.jurisdiction, "The jurisdiction that all voters must be in"),
+];
+
+keywords! {
+    EXECUTIONS: Execution { "on-commit" => OnCommit }
+    PEER_MANAGEMENTS: PeerManagement { "static" => Static, "dynamic" => Dynamic }
+    ORDERS: Order { "total" => Total, "per-key" => PerKey }
+    VOLUMES: Volume { "broadcast" => Broadcast, "thrifty" => Thrifty }
+    PROTOCOLS: Protocol { "grpc" => Grpc, "in-process" => InProcess }
+    TLS_VERSIONS: Version { "TLS1.2" => V12, "TLS1.3" => V13 }
+}
+
+/// A [`Network`] without its volume.
+enum Protocol {
+    Grpc,
+    InProcess,
+}
+
+fn protocol(system: &System) -> Protocol {
+    match system.network {
+        Network::Stream { protocol: Transport::Grpc, .. } => Protocol::Grpc,
+        Network::InProcess => Protocol::InProcess,
+    }
+}
+
+fn set_protocol(system: &mut System, protocol: Protocol) {
+    system.network = match protocol {
+        Protocol::Grpc => Network::Stream { protocol: Transport::Grpc, volume: volume(system).unwrap_or(Volume::Broadcast) },
+        Protocol::InProcess => Network::InProcess,
+    };
+}
+
+fn volume(system: &System) -> Option<Volume> {
+    match system.network {
+        Network::Stream { volume, .. } => Some(volume),
+        Network::InProcess => None,
+    }
+}
+
+fn set_volume(system: &mut System, new: Volume) {
+    if let Network::Stream { volume, .. } = &mut system.network {
+        *volume = new;
+    }
+}
+
+/// A key of `[quorums]`. It has a value only after [`fix_quorum_sizes`].
+macro_rules! quorum_key {
+    ($phase:ident, $doc:literal) => {
+        key!(
+            stringify!($phase),
+            Count,
+            |system: &System| if let Quorums::Counts { $phase, .. } = system.quorums { Some($phase) } else { None },
+            |system: &mut System, size: usize| if let Quorums::Counts { $phase, .. } = &mut system.quorums {
+                *$phase = size
+            },
+            $doc
+        )
+    };
+}
+use quorum_key;
+
+/// Makes the current quorum sizes explicit, so that a phase that the file omits keeps the strategy's size.
+fn fix_quorum_sizes(system: &mut System) {
+    let quorums = system.quorum_system();
+    let [prepare, accept, fast] = [Phase::Prepare, Phase::Accept, Phase::Fast].map(|phase| quorums.size(phase));
+    system.quorums = Quorums::Counts { prepare, accept, fast };
+}
+
+fn set_namespace_read_level(namespace: &mut Namespace, new: Freshness) {
+    set_read_level(&mut namespace.reads, &mut namespace.freshness, new);
+}
+
+/// Stores a read level in `level` if it is one of those two, and otherwise in `freshness`.
+pub(crate) fn set_read_level(level: &mut Level, freshness: &mut Option<Freshness>, new: Freshness) {
+    match new {
+        Freshness::Strong => (*level, *freshness) = (Level::Strong, None),
+        Freshness::Eventual => (*level, *freshness) = (Level::Eventual, None),
+        other => *freshness = Some(other),
+    }
+}
