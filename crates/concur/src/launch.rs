@@ -224,7 +224,7 @@ impl System {
         Ok(self
             .members
             .iter()
-            .map(|member| MemberTransport { name: member.name.clone(), wires: PeerTransport::Local(local.clone()) })
+            .map(|member| MemberTransport { name: member.name.clone(), wires: PeerTransport::InProcess(local.clone()) })
             .collect())
     }
 }
