@@ -4,7 +4,7 @@
 
 #[cfg(not(feature = "serve"))]
 use crate::cluster::MemberTransport;
-use crate::cluster::{Cluster, Machines, TempDir, start_member};
+use crate::cluster::{Cluster, Machines, create_temp_dir, start_member};
 use crate::{Member, Namespace, Network, Order, PeerManagement, System};
 use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
 use concur_kv::{Kv, Retention};
@@ -227,9 +227,9 @@ impl System {
         self.validate()?;
 
         let mut system = self.clone();
-        let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(TempDir::create()?) } else { None };
+        let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(create_temp_dir()?) } else { None };
         if let Some(temp_dir) = &temp_dir {
-            system.data_dir = temp_dir.0.clone();
+            system.data_dir = temp_dir.path().into();
         }
         system.members = self.numbered_members();
         #[cfg(feature = "serve")]

@@ -41,7 +41,10 @@ mod prediction;
 pub mod regions;
 mod round_trips;
 mod scenario;
+mod schema;
 mod security;
+mod serialize;
+mod settings;
 mod spelling;
 #[cfg(feature = "serve")]
 mod standalone;
@@ -81,6 +84,7 @@ pub use prediction::{Latency, Prediction};
 pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};
 pub use security::Security;
+pub use settings::Setting;
 #[cfg(feature = "serve")]
 pub use standalone::ServeOptions;
 pub use store::{ReadResponse, Store, StoreError, TokenError};
