@@ -393,14 +393,6 @@ fn get_signed(r: &mut Reader) -> Result<i64, Malformed> {
     Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
 }
 
-/// Returns the key of an encoded command that starts like a plain put, without decoding the rest.
-pub(crate) fn peek_put_key(command: &[u8]) -> Option<&[u8]> {
-    let &[FORMAT, 0, _flags, ref rest @ ..] = command else { return None };
-    let mut rest = rest;
-    let (_lease, key_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
-    rest.get(..usize::try_from(key_bytes).ok()?)
-}
-
 // Most commands are puts, so the flags are packed into one byte.
 impl Wire for Put {
     fn put(&self, out: &mut Vec<u8>) {

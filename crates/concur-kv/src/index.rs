@@ -7,10 +7,8 @@
 //! allocated once.
 
 mod key;
-mod position_cache;
 
-use self::key::{Fence, compare, prefetch, touch};
-use self::position_cache::{LeafPosition, PositionCache};
+use self::key::{Fence, compare, prefetch};
 use crate::hash::hash;
 use crate::record::{RECORD_OVERHEAD_BYTES, RecordView};
 use crate::{LeaseId, Revision};
@@ -143,7 +141,6 @@ pub(crate) struct Index {
     /// The most recently modified leaf. Adjacent keys are often written together.
     last_leaf: usize,
     run: Run,
-    position_cache: PositionCache,
 }
 
 /// The insert position of a run's next key, and the run's length. This is a hint: removals do not update it.
@@ -172,31 +169,12 @@ impl Index {
             free_leaves: Vec::new(),
             last_leaf: 0,
             run: Run::default(),
-            position_cache: PositionCache::default(),
         }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
         let (leaf, found) = self.find(key);
         found.ok().map(|at| &leaf.versions[at])
-    }
-
-    /// Prefetches the memory that writes to these keys will touch, so that the cache misses overlap.
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        // Each loop follows one more pointer, and is short enough for the CPU to speculate far ahead.
-        let mut positions = Vec::with_capacity(keys.size_hint().1.unwrap_or(0));
-        positions
-            .extend(keys.filter_map(|key| self.position_cache.get(key)).filter_map(|(number, at)| Some((self.leaves.get(number)?, at))));
-        positions.retain(|(leaf, at)| *at < leaf.ends.len());
-        let older = || positions.iter().filter_map(|(leaf, at)| leaf.versions[*at].older.as_deref());
-        touch(
-            positions
-                .iter()
-                .map(|(leaf, at)| leaf.ends[*at] ^ leaf.versions[*at].latest.record_bytes ^ leaf.versions[*at].latest.revision.0 as u32),
-        );
-        touch(positions.iter().filter_map(|(leaf, at)| leaf.bytes.get(leaf.key_start(*at)).copied()));
-        touch(older().map(|older| older.0.len() as u32));
-        touch(older().filter_map(|older| Some(older.0.back()?.record_bytes)));
     }
 
     pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Versions> {
@@ -304,27 +282,15 @@ impl Index {
 
     /// The key's leaf, and the key's position or insertion point in it.
     fn find(&self, key: &[u8]) -> (&Leaf, Result<usize, usize>) {
-        if let Some((number, at)) = self.cached_position(key) {
-            return (&self.leaves[number], Ok(at));
-        }
         let leaf = &self.leaves[self.find_leaf(key)];
         (leaf, leaf.find(key))
     }
 
-    /// The key's position, or else its insertion point in the leaf that becomes `last_leaf`.
-    fn find_for_write(&mut self, key: &[u8]) -> Result<LeafPosition, usize> {
-        if let Some(position) = self.cached_position(key) {
-            return Ok(position);
-        }
+    /// The key's leaf number and position, or else its insertion point in the leaf that becomes `last_leaf`.
+    fn find_for_write(&mut self, key: &[u8]) -> Result<(usize, usize), usize> {
         let at = self.leaf_mut(key).find(key)?;
-        self.position_cache.set(key, (self.last_leaf, at), self.leaves.len());
-        Ok((self.last_leaf, at))
-    }
 
-    #[inline]
-    fn cached_position(&self, key: &[u8]) -> Option<LeafPosition> {
-        let has_key = |leaf: &Leaf, at| at < leaf.ends.len() && compare(leaf.key(at), key).is_eq();
-        self.position_cache.get(key).filter(|&(number, at)| self.leaves.get(number).is_some_and(|leaf| has_key(leaf, at)))
+        Ok((self.last_leaf, at))
     }
 
     fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
@@ -526,7 +492,6 @@ mod tests {
         };
         for serial in 0..30_000 {
             let key = random_key(&mut rng);
-            index.prefetch([&key[..]].into_iter());
             if rng.chance(if serial / 7500 % 2 == 0 { 800_000 } else { 10_000 }) {
                 let (revision, lease) = (Revision(1), LeaseId::NONE);
                 let version = Version { revision, create_revision: revision, version: 1, lease, hash: 0, serial, sub: 0, record_bytes: 0 };

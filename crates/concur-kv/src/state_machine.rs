@@ -1,7 +1,7 @@
 //! The `StateMachine` implementation of the store: encoded commands in, encoded replies out.
 
 use crate::budget::{ANSWER_BYTES_MAX, Budget, Oversized};
-use crate::command::{Command, Query, peek_put_key};
+use crate::command::{Command, Query};
 use crate::footprint::footprint;
 use crate::reply::{Answer, Reply};
 use crate::snapshot_loader::SnapshotLoader;
@@ -99,10 +99,6 @@ impl StateMachine for Kv {
         };
         self.end_command(false);
         self.encode_replies(&reply, true, budget, *needs)
-    }
-
-    fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {
-        self.store.keys.prefetch(commands.filter_map(peek_put_key));
     }
 
     fn elapse(&mut self, by_ms: u64) {

@@ -28,7 +28,7 @@ pub(super) fn prefetch<T: Copy + Into<u32>>(items: &[T]) {
 
 /// Reads the numbers only to bring them into the CPU cache.
 #[inline]
-pub(super) fn touch(numbers: impl Iterator<Item = impl Into<u32>>) {
+fn touch(numbers: impl Iterator<Item = impl Into<u32>>) {
     std::hint::black_box(numbers.fold(0, |all, number| all ^ number.into()));
 }
 

@@ -55,10 +55,6 @@ impl StateMachine for CheckedStore {
         reply
     }
 
-    fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {
-        self.kv.preload_commands(commands);
-    }
-
     fn elapse(&mut self, by_ms: u64) {
         self.kv.elapse(by_ms);
     }
