@@ -118,17 +118,18 @@ impl QuorumSystem {
     }
 }
 
-fn total_weight(weights: &[u64], set: ReplicaSet) -> u64 {
-    set.iter().map(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0)).sum()
+/// The sum is wide, so that weights which validation has yet to reject cannot overflow.
+fn total_weight(weights: &[u64], set: ReplicaSet) -> u128 {
+    set.iter().map(|id| u128::from(weights.get(usize::from(id.0)).copied().unwrap_or(0))).sum()
 }
 
 fn smallest_weighted_quorum_size(weights: &[u64], voters: ReplicaSet) -> usize {
     let mut descending: Vec<u64> = voters.iter().map(|id| weights.get(usize::from(id.0)).copied().unwrap_or(0)).collect();
     descending.sort_unstable_by(|a, b| b.cmp(a));
-    let total: u64 = descending.iter().sum();
+    let total = total_weight(weights, voters);
     let mut sum = 0;
     let needed = descending.iter().position(|weight| {
-        sum += weight;
+        sum += u128::from(*weight);
         2 * sum > total
     });
     needed.map_or(voters.len().max(1), |i| i + 1)
@@ -157,6 +158,13 @@ mod tests {
         let rule = QuorumRule::Counts { prepare: 2, accept: 2, fast: 4 };
         let q = QuorumSystem { voters: ReplicaSet::first(4), rule };
         assert_eq!(q.disjoint(Phase::Prepare, Phase::Accept), Some((set(&[0, 1]), set(&[2, 3]))));
+    }
+
+    #[test]
+    fn largest_weights_do_not_overflow() {
+        let quorums = QuorumSystem { voters: ReplicaSet::first(3), rule: QuorumRule::Weighted { weights: vec![u64::MAX; 3] } };
+        assert!(quorums.is_quorum(Phase::Accept, ReplicaSet::first(2)) && !quorums.is_quorum(Phase::Accept, ReplicaSet::first(1)));
+        assert_eq!(smallest_weighted_quorum_size(&[u64::MAX; 3], quorums.voters), 2);
     }
 
     #[test]

@@ -10,10 +10,10 @@ use concur_node::{GroupOptions, Groups, Kinds, Node, PeerTransport};
 
 use concur_server::NodeOptions;
 use std::collections::BTreeMap;
+use std::fs::Permissions;
 use std::marker::PhantomData;
 #[cfg(feature = "serve")]
 use std::net::SocketAddr;
-use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::thread::JoinHandle;
 use tempfile::TempDir;

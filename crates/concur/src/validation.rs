@@ -444,8 +444,10 @@ fn check_region_loss(system: &System, out: &mut Vec<Finding>) {
             regions.len()
         );
         let why = "`regions_lost` requires a quorum to remain even if the regions with the most votes are lost";
-        let fix =
-            format!("spread the voters over at least {} regions, each with less than half of the votes", 2 * system.goals.regions_lost + 1);
+        let fix = format!(
+            "spread the voters over at least {} regions, each with less than half of the votes",
+            system.goals.regions_lost.saturating_mul(2).saturating_add(1)
+        );
         let spellings: std::collections::BTreeSet<&String> = system.members.iter().map(|member| &member.region).collect();
         // Only warn if two of the file's regions are the same region according to the catalog: the member must still start.
         let finding = if spellings.len() > regions.len() { Finding::warning } else { Finding::error };
@@ -455,7 +457,7 @@ fn check_region_loss(system: &System, out: &mut Vec<Finding>) {
 
 fn total_weight(system: &System, set: ReplicaSet) -> u64 {
     let members = system.numbered_members();
-    set.iter().map(|ReplicaId(i)| members[usize::from(i)].weight).sum()
+    set.iter().map(|ReplicaId(i)| members[usize::from(i)].weight).fold(0, u64::saturating_add)
 }
 
 fn check_durations(system: &System, out: &mut Vec<Finding>) {
