@@ -34,5 +34,4 @@ mod tests {
         via_gateway.insert("grpcgateway-accept", "*/*".parse().expect("a value"));
         assert_eq!(credentials_from(&via_gateway, &extensions), Credentials::default(), "the gateway's certificate identifies no user");
     }
-
-    }
+}

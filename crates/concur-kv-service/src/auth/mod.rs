@@ -162,9 +162,9 @@ fn random_prefix() -> Result<String, AuthError> {
 }
 #[cfg(test)]
 mod tests {
-use super::*;
+    use super::*;
 
-#[test]
+    #[test]
     fn token_prefix_is_alphabetic_and_random() {
         let (a, b) = (random_prefix().expect("letters"), random_prefix().expect("letters"));
         assert!(a.len() == TOKEN_PREFIX_LEN && a.bytes().all(|byte| byte.is_ascii_alphabetic()), "{a}");

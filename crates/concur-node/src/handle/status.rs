@@ -2,12 +2,13 @@
 
 use concur_core::{Frontier, GroupId};
 use concur_peers::{Configuration, Member};
+use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A member of a group, as one node sees it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct MemberStatus {
     /// The member's entry in the configuration.
     pub member: Member,
@@ -33,9 +34,10 @@ impl MemberStatus {
 }
 
 /// A group's status, as one node sees it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct GroupStatus {
     /// The current configuration.
+    #[serde(serialize_with = "serialize_shared")]
     pub configuration: Arc<Configuration>,
     /// This node's role in the configuration: "voter", "observer", "joining", "sealed" or "removed".
     pub seat: &'static str,
@@ -91,4 +93,7 @@ pub struct GroupStatus {
     pub alarms: Vec<&'static str>,
     /// The quantities that the state machine reports, such as `keys`. Each is exported as the metric `concur_NAME`.
     pub gauges: BTreeMap<&'static str, u64>,
+}
+fn serialize_shared<S: Serializer>(configuration: &Arc<Configuration>, serializer: S) -> Result<S::Ok, S::Error> {
+    configuration.as_ref().serialize(serializer)
 }

@@ -89,7 +89,7 @@ impl TestCluster {
     }
 
     fn restart(&mut self) {
-        self.nodes.iter().for_each(|node| drop(node.stop.send_replace(true)));
+        self.nodes.iter().for_each(|node| node.stop.send_modify(|stop| *stop = true));
         self.nodes.clear();
         self.nodes = self.system.members.iter().map(|member| self.start_node(member)).collect();
     }
@@ -322,5 +322,7 @@ async fn custom_state_machine_has_metrics_and_health_endpoints() {
     ] {
         assert!(get(path).contains(text), "{path}: {}", get(path));
     }
+    let status = serde_json::to_value(cluster.members()[0].handle("keys").unwrap().status().await.unwrap()).unwrap();
+    assert_eq!((&status["strategy"], &status["members"][0]["member"]["name"]), (&"epaxos".into(), &"n1".into()));
     assert!(http::post(&system.members[0].client, "/health", "").contains(" 405 "));
 }

@@ -2,6 +2,7 @@
 //! registry, and a crate's modules have no large dependency cycles.
 
 mod module_graph;
+mod server;
 mod simulator;
 
 use crate::shell::{root, rust_files};

@@ -1,0 +1,54 @@
+//! Checks that each crate of the server does not know what ARCHITECTURE.md says it must not know.
+
+use super::{code_without_comments, dependencies};
+use crate::shell::{root, rust_files};
+use std::collections::BTreeSet;
+
+/// A crate; the crates that it must not depend on, even indirectly; and the paths that its code must not name.
+type Boundary = (&'static str, &'static [&'static str], &'static [&'static str]);
+
+/// The messages of the client protocols, which share `concur-proto` with those of the peer links.
+const ETCD_MESSAGES: &str = "etcdserverpb mvccpb authpb leasepb v3lockpb v3electionpb";
+const NATIVE_MESSAGES: &str = "concur::v1";
+
+const BOUNDARIES: [Boundary; 6] = [
+    ("concur-node", &["concur-kv", "concur-bolt"], &[ETCD_MESSAGES, NATIVE_MESSAGES]),
+    ("concur-http", &["concur-core", "concur-proto", "concur-bolt"], &[]),
+    ("concur-kv-service", &["concur-bolt"], &["concur_proto concur_http tonic prost hyper"]),
+    ("concur-kv-grpc", &["concur-etcd-api", "concur-native-api"], &["concur_proto"]),
+    ("concur-etcd-api", &["concur-native-api"], &[NATIVE_MESSAGES]),
+    ("concur-native-api", &["concur-etcd-api", "concur-bolt"], &[ETCD_MESSAGES]),
+];
+
+#[test]
+fn server_crates_do_not_depend_on_what_they_must_not_know() {
+    let dependencies = dependencies();
+    for (name, forbidden, _) in BOUNDARIES {
+        let (mut reached, mut pending) = (BTreeSet::new(), Vec::from_iter(&dependencies[name]));
+        while let Some(dependency) = pending.pop() {
+            if reached.insert(dependency.as_str()) {
+                pending.extend(dependencies.get(dependency).into_iter().flatten());
+            }
+        }
+        for forbidden in forbidden {
+            assert!(dependencies.contains_key(*forbidden), "there is no crate {forbidden}");
+            assert!(!reached.contains(forbidden), "{name} must not depend on {forbidden}");
+        }
+    }
+}
+
+#[test]
+fn server_crates_do_not_name_other_protocols() {
+    for (name, _, paths) in BOUNDARIES {
+        for file in rust_files(&root().join("crates").join(name).join("src")).unwrap() {
+            let code = code_without_comments(&file);
+            for path in paths.iter().flat_map(|paths| paths.split(' ')) {
+                assert!(
+                    !code.contains(&format!("{path}::")) && !code.contains(&format!("{path} as ")),
+                    "{} must not name {path}",
+                    file.display()
+                );
+            }
+        }
+    }
+}
