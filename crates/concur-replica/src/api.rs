@@ -480,8 +480,8 @@ pub struct Status {
     pub fetching: bool,
     /// The members of its epoch.
     pub configuration: Arc<Configuration>,
-    /// Its role: `voter`, `observer`, `joining`, `removed`, or `sealed` during an epoch change.
-    pub role: &'static str,
+    /// Its state as a member of the group.
+    pub role: MemberState,
     /// The member that it follows, if it follows one.
     pub follows: Option<ReplicaId>,
     /// A description of the uncommitted change that it proposed.
@@ -490,6 +490,44 @@ pub struct Status {
     pub pending_leader_transfer: Option<String>,
     /// How long the last epoch change took here, from applying the reconfiguration entry to the first vote in the next epoch.
     pub epoch_change_duration: Option<Duration>,
+}
+
+/// A replica's state as a member of its group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum MemberState {
+    /// It has no state yet, awaits its promotion, or has a disk that may not vote.
+    #[default]
+    Joining,
+    /// It votes.
+    Voter,
+    /// It follows another member and does not vote.
+    Observer,
+    /// It has left one epoch and has not started the next.
+    ChangingEpoch,
+    /// It is not in the configuration.
+    Removed,
+    /// Its release does not support the group's feature level.
+    Outdated,
+}
+
+impl MemberState {
+    /// The state's name in status output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Voter => "voter",
+            Self::Observer => "observer",
+            Self::ChangingEpoch => "sealed",
+            Self::Removed => "removed",
+            Self::Outdated => "outdated",
+        }
+    }
+}
+
+impl std::fmt::Display for MemberState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
 }
 
 /// This replica's knowledge of another member.

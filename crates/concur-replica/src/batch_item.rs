@@ -54,7 +54,7 @@ pub(crate) enum Item {
         /// The position.
         frontier: Frontier,
     },
-    /// The batch is applied only after this earlier batch from the same boot of its proposer: see [`crate::batch_order`]. Precedes all
+    /// The batch is applied only after this earlier batch from the same boot of its proposer: see `proposer::batch_order`. Precedes all
     /// other items. Needs feature level 2.
     AfterBatch {
         /// The number of the earlier batch.

@@ -1,7 +1,7 @@
 //! Entry points for `tools/parser-fuzz`.
 
 use crate::batch_item::Item;
-use crate::state::stored_state::ReplicaMetadata;
+use crate::stored_state::ReplicaMetadata;
 use bytes::Bytes;
 use concur_core::{Corrupt, Malformed, Reader, Wire};
 

@@ -9,67 +9,63 @@
 //!                   timeout)           send)
 //! ```
 //!
-//! [`Replica::step`] runs these stages, each of which has its own file. A driver offers [`Event`]s and calls `step`. The step fills an
+//! [`Replica::step`] runs these stages, and passes each part what it needs. A driver offers [`Event`]s and calls `step`. The step fills an
 //! [`Output`]: records to persist, messages to send, replies, and changes for the storage engine. The replica performs no I/O, reads no
 //! clock and never blocks. The simulator and the node call the same `step`.
 //!
 //! The replica implements the mechanisms that all protocols share: batching, forwarding to the leader, retrying lost proposals,
 //! deduplication, holding messages until their records are durable, serving reads, and catching up by snapshot.
 //!
-//! [`Replica`] owns the data structures that the stages work on. Each has a file in `state` and is independent of the replica.
-//! `state/lifecycle` defines the states of a replica, from empty to removed, and what each allows.
+//! [`Replica`] consists of parts. Each part owns its state, and borrows the rest as arguments:
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `inbox` | queues the driver's events |
+//! | `proposer` | batches, forwards and retries commands |
+//! | `replication` | queues the protocol's inputs, and holds its messages until their records are durable |
+//! | `applier` | applies committed batches, and repairs diverged states |
+//! | `reads` | requests read barriers and serves reads |
+//! | `storage` | flushes changes to the engine, and computes the log truncation point |
+//! | `peers` | tracks the other members' liveness and progress |
+//! | `membership` | proposes membership changes and leadership transfers, and derives the term |
+//! | `group_time` | agrees on elapsed time, and expires sessions |
+//! | `feed` | streams applied entries to learners, and to voters that missed the end of an epoch |
+//! | `snapshot` | transfers the state to members that lag further |
+//!
+//! The parts share `context` (the settings, the clock and the `lifecycle` state) and `applied_state` (the state machine and its position).
+//! The code in `replica` coordinates several parts, for example at an epoch change.
 //!
 //! A *reconfiguration entry* ([`ReconfigEntry`](concur_core::ReconfigEntry)) changes the membership: it is committed like any other value,
 //! ends the epoch, and carries the next configuration. Protocols do not interpret it.
 //!
-//! - `reconfiguration` proposes the entry, and `epoch_change` moves the replica into the next epoch.
-//! - `preferred_leader` uses such an entry to transfer leadership to a preferred voter.
-//! - `feed_sender` and `feed_receiver` stream applied entries to learners and to voters that missed the entry; `snapshot_sender` and
-//!   `snapshot_receiver` transfer a snapshot if they lag further.
-//! - `deferred_send` selects the messages that may be delayed briefly.
-//! - `group_time` agrees on elapsed time, `reconciliation` repairs diverged states, and `truncation` computes the log truncation point.
-//!
 //! Sockets, disks, threads, configuration files and frontends belong to other crates.
 
-mod admission;
 mod api;
+mod applied_state;
+mod applier;
 mod batch_item;
-mod batch_order;
-mod commit;
-mod deferred_send;
-mod epoch_change;
-mod execution;
-mod feed_receiver;
-mod feed_sender;
-mod flush;
+mod context;
+mod feed;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
 mod group_time;
-mod housekeeping;
-mod long_commands;
-mod preferred_leader;
-mod progress;
-mod propose;
-mod read_replies;
+mod inbox;
+mod lifecycle;
+mod membership;
+mod peers;
+mod proposer;
 mod reads;
-mod reconciliation;
-mod reconfiguration;
 mod replica;
 mod replication;
 mod settings;
-mod snapshot_receiver;
-mod snapshot_sender;
-mod startup;
-mod state;
-mod status;
-mod term;
-mod truncation;
+mod snapshot;
+mod storage;
+mod stored_state;
 
 pub use api::*;
 pub use concur_execution::{Consistency, Level, SessionPosition, Stamp};
 pub use replica::Replica;
-pub use startup::read_replica_entries;
-pub use state::stored_state::{
-    configuration_of, epoch_start_entries, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch, stored_key,
+pub use stored_state::{
+    configuration_of, epoch_start_entries, is_replica_key, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch, stored_key,
 };

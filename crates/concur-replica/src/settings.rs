@@ -1,3 +1,5 @@
+//! The checks and updates that a configuration causes in a replica's [`Settings`].
+
 use crate::Settings;
 use bytes::Bytes;
 use concur_core::StartContext;

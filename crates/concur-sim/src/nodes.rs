@@ -21,7 +21,7 @@ use crate::world::roster::{Roster, machine_name};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, GroupId, Ordering, ReplicaId, Rng, Time};
 use concur_kv::Ordering as Order;
-use concur_replica::{Output, RecoveredState, Replica, Settings, read_replica_entries};
+use concur_replica::{MemberState, Output, RecoveredState, Replica, Settings, read_replica_entries};
 use concur_store::log::{Log, LogError, LogIdentity, LogOptions, MemDisk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -172,7 +172,7 @@ impl World<'_> {
         let floor = node.groups[group].ballot;
         let status = running.replica.status();
         let (epoch, ballot) = (status.configuration.epoch, status.protocol.ballot);
-        let has_ballot = running.replica.settings().strategy.traits.one_ballot && status.role == "voter";
+        let has_ballot = running.replica.settings().strategy.traits.one_ballot && status.role == MemberState::Voter;
         let regressed = epoch < floor.0 || (epoch == floor.0 && has_ballot && ballot < floor.1);
         if node.has_old_disk || !regressed {
             return Ok(());

@@ -95,7 +95,7 @@ impl World<'_> {
             let protocol = running.replica.inspect();
             let view = ReplicaView {
                 strategy: running.replica.settings().strategy.traits.name,
-                role: if protocol.role.is_empty() { running.replica.role() } else { protocol.role },
+                role: if protocol.role.is_empty() { running.replica.role().as_str() } else { protocol.role },
                 ballot: protocol.ballot,
                 leader: protocol.leader.and_then(|id| world.groups[group].roster.machine(id)),
                 undecided: protocol.undecided,

@@ -4,7 +4,7 @@ use crate::sum_machine::decode_sum;
 use crate::test_cluster::{ELECTION, Setup, TestCluster};
 use concur_core::{Epoch, Frontier, ReplicaId, Rng};
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome, Role};
-use concur_replica::{Consistency, Request};
+use concur_replica::{Consistency, MemberState, Request};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn address_change(id: u8) -> Change {
 fn add_observer(cluster: &mut TestCluster, name: &str, votes: bool) -> usize {
     let next = expect_done(cluster.change(0, Change::Add { newcomer: newcomer(name), votes }));
     let index = cluster.join(Arc::new(next));
-    cluster.run_until("the new member has the state", |cluster| cluster.replica(index).status().role != "joining");
+    cluster.run_until("the new member has the state", |cluster| cluster.replica(index).status().role != MemberState::Joining);
     index
 }
 
@@ -74,7 +74,7 @@ fn observer_follows_serves_reads_and_forwards_writes() {
     for setup in setups(3) {
         let mut cluster = ready_cluster(setup);
         let index = add_observer(&mut cluster, "n4", false);
-        assert_eq!(cluster.replica(index).status().role, "observer");
+        assert_eq!(cluster.replica(index).status().role, MemberState::Observer);
         let token = cluster.command(index, None, &[7, 3]);
         assert_eq!(decode_sum(&cluster.await_ok(token).body), 3);
         let token = cluster.command(1, None, &[7, 4]);
@@ -110,7 +110,7 @@ fn new_member_is_promoted_and_all_others_may_leave() {
         let mut cluster = ready_cluster(setup);
         for name in ["n2", "n3"] {
             let index = add_observer(&mut cluster, name, true);
-            cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+            cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == MemberState::Voter);
         }
         let token = cluster.command(2, None, &[5, 1]);
         cluster.await_ok(token);
@@ -118,7 +118,7 @@ fn new_member_is_promoted_and_all_others_may_leave() {
         assert_eq!(next.voters(), [ReplicaId(1), ReplicaId(2)].into_iter().collect());
         let token = cluster.command(1, None, &[5, 1]);
         cluster.await_ok(token);
-        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == "removed");
+        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == MemberState::Removed);
         let token = cluster.strong_read(2, 5);
         assert_eq!(decode_sum(&cluster.await_ok(token).body), 2);
         expect_done(cluster.change(1, Change::Remove { id: ReplicaId(2) }));
@@ -138,7 +138,7 @@ fn learner_is_promoted_under_constant_load() {
         let next = expect_done(cluster.change(0, Change::Add { newcomer: newcomer("n4"), votes: true }));
         let index = cluster.join(Arc::new(next));
         let mut tokens = Vec::new();
-        while cluster.replica(index).status().role != "voter" {
+        while cluster.replica(index).status().role != MemberState::Voter {
             assert!(tokens.len() < 3000, "{name}: the learner is not promoted after {:?}", Duration::from_millis(5) * 3000);
             tokens.push(cluster.command(tokens.len() % 3, None, &[1, 1]));
             cluster.run(Duration::from_millis(5));
@@ -152,7 +152,7 @@ fn removed_member_forwards_commands() {
     for setup in setups(3) {
         let mut cluster = ready_cluster(setup);
         expect_done(cluster.change(1, Change::Remove { id: ReplicaId(0) }));
-        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == "removed");
+        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == MemberState::Removed);
         let token = cluster.command(0, None, &[5, 1]);
         cluster.await_ok(token);
     }
@@ -178,11 +178,11 @@ fn observer_with_a_new_disk_is_promoted_only_with_state() {
             assert!(matches!(refused, Outcome::Refused(ChangeError::Behind { .. })), "{refused:?}");
         }
         cluster.cut_links.clear();
-        cluster.run_until("the observer has the state again", |cluster| cluster.replica(index).status().role == "observer");
+        cluster.run_until("the observer has the state again", |cluster| cluster.replica(index).status().role == MemberState::Observer);
         cluster.run(ELECTION);
         let next = expect_done(cluster.change(0, promote));
         assert!(next.may_vote(id, cluster.replica(index).settings().incarnation));
-        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == MemberState::Voter);
         cluster.converge();
     }
 }
@@ -198,7 +198,7 @@ fn member_whose_engine_was_lost_or_restored_does_not_start() {
         let id = ReplicaId(index as u8);
         let incarnation = cluster.replica(index).settings().incarnation;
         expect_done(cluster.change(0, Change::Promote { id, incarnation }));
-        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == MemberState::Voter);
         let token = cluster.command(index, None, &[7, 1]);
         cluster.await_ok(token);
         cluster.converge();
@@ -250,9 +250,9 @@ fn lost_disk_does_not_vote_until_its_member_is_rebuilt() {
         assert!(current.members.iter().all(|member| member.incarnation != 0), "{current:?}");
         cluster.lose_disk(2, current);
         cluster.run_until("the member has the state", |cluster| cluster.count(2, 255) == 1);
-        assert_ne!(cluster.replica(2).status().role, "voter");
+        assert_ne!(cluster.replica(2).status().role, MemberState::Voter);
         expect_done(cluster.change(0, Change::Rebuild { id: ReplicaId(2) }));
-        cluster.run_until("the member votes", |cluster| cluster.replica(2).status().role == "voter");
+        cluster.run_until("the member votes", |cluster| cluster.replica(2).status().role == MemberState::Voter);
         let token = cluster.command(2, None, &[5, 1]);
         cluster.await_ok(token);
         cluster.converge();
@@ -267,14 +267,14 @@ fn observer_follows_new_members_after_all_old_ones_left() {
         cluster.isolate(away);
         for name in ["n3", "n4"] {
             let index = add_observer(&mut cluster, name, true);
-            cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+            cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == MemberState::Voter);
         }
         cluster.run_until("one new member knows that the other has stored its state", |cluster| {
             let status = cluster.replica(2).status();
             status.peers.iter().any(|(id, peer)| *id == ReplicaId(3) && peer.stored.epoch == status.executed.epoch)
         });
         let next = expect_done(cluster.change(2, Change::Remove { id: ReplicaId(0) }));
-        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == "removed");
+        cluster.run_until("the member is removed", |cluster| cluster.replica(0).status().role == MemberState::Removed);
         let token = cluster.command(2, None, &[5, 1]);
         cluster.await_ok(token);
         cluster.heal();
@@ -297,7 +297,9 @@ fn slow_snapshot_starts_once_despite_repeated_requests() {
         cluster.await_ok(token);
         cluster.nodes[0].views_paused = false;
         cluster.settle(0);
-        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter" && cluster.count(index, 5) == 1);
+        cluster.run_until("the member votes", |cluster| {
+            cluster.replica(index).status().role == MemberState::Voter && cluster.count(index, 5) == 1
+        });
         assert_eq!(cluster.nodes[0].open_views.len(), 1);
     }
 }
@@ -319,7 +321,9 @@ fn snapshot_transfer_restarts_at_the_retention_limit() {
         cluster.run_until("the view is closed", |cluster| !cluster.replica(0).needs_view(first));
         cluster.nodes[0].views_paused = false;
         cluster.settle(0);
-        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter" && cluster.count(index, 5) == 40);
+        cluster.run_until("the member votes", |cluster| {
+            cluster.replica(index).status().role == MemberState::Voter && cluster.count(index, 5) == 40
+        });
     }
 }
 
@@ -330,7 +334,7 @@ fn replacement_swaps_two_members_in_one_epoch_change() {
         let next = expect_done(cluster.change(1, Change::Replace { id: ReplicaId(0), newcomer: newcomer("n4") }));
         assert_eq!(next.member(ReplicaId(3)).unwrap().role, Role::Promised { replaces: Some(ReplicaId(0)) });
         let index = cluster.join(Arc::new(next));
-        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == "voter");
+        cluster.run_until("the member votes", |cluster| cluster.replica(index).status().role == MemberState::Voter);
         let voters = configuration(&cluster, 3).voters();
         assert_eq!(voters, [1, 2, 3].map(ReplicaId).into_iter().collect());
         let token = cluster.command(3, None, &[5, 1]);
@@ -406,7 +410,7 @@ fn absent_voter_is_demoted_and_promoted_when_back() {
         assert!(retained < 100, "{}: {retained} instances are retained, but no member needs them", setup.strategy.traits.name);
         cluster.start(2);
         cluster.run_until("the member votes again", |cluster| {
-            cluster.replica(2).status().role == "voter" && configuration(cluster, 2).voters().len() == 3
+            cluster.replica(2).status().role == MemberState::Voter && configuration(cluster, 2).voters().len() == 3
         });
         cluster.converge();
     }
@@ -566,9 +570,12 @@ impl RandomRun {
             let states: Vec<_> = states.collect();
             // Before anything is applied in an epoch, a frontier may or may not list its lane.
             let equal = |a: &Frontier, b: &Frontier| a.covers(b) && b.covers(a);
-            let settled = states
-                .iter()
-                .all(|state| equal(&state.0, &states[0].0) && state.1 == states[0].1 && state.2 != "joining" && state.2 != "sealed");
+            let settled = states.iter().all(|state| {
+                equal(&state.0, &states[0].0)
+                    && state.1 == states[0].1
+                    && state.2 != MemberState::Joining
+                    && state.2 != MemberState::ChangingEpoch
+            });
             agreed = if settled { agreed + 1 } else { 0 };
             if agreed > 20 {
                 return self.check(members);
@@ -618,7 +625,7 @@ fn listed_voter_without_state_does_not_vote() {
         cluster.isolate(2);
         cluster.lose_disk(2, configuration.into());
         cluster.run(ELECTION * 4);
-        assert_ne!(cluster.replica(2).role(), "voter", "{}", strategy.traits.name);
+        assert_ne!(cluster.replica(2).role(), MemberState::Voter, "{}", strategy.traits.name);
         assert!(cluster.nodes[2].records.is_empty(), "{}: the replica must promise nothing", strategy.traits.name);
     }
 }
@@ -632,7 +639,7 @@ fn checkpoint_between_epochs_keeps_the_old_records() {
         cluster.converge();
         cluster.nodes[2].engine_paused = true;
         cluster.change(0, address_change(0));
-        cluster.run_until("the last replica has left its epoch", |cluster| cluster.replica(2).role() == "sealed");
+        cluster.run_until("the last replica has left its epoch", |cluster| cluster.replica(2).role() == MemberState::ChangingEpoch);
         assert!(!cluster.nodes[2].replica.as_mut().expect("the replica is running").checkpoint().is_empty(), "{}", strategy.traits.name);
     }
 }

@@ -8,6 +8,7 @@ use crate::world::events::Event;
 use crate::world::local_group::RunningReplica;
 use crate::world::node::QUIET_CHECKPOINTS;
 use concur_peers::Role;
+use concur_replica::MemberState;
 use concur_store::log::BLOCK_BYTES;
 use std::time::Duration;
 
@@ -82,7 +83,8 @@ impl World<'_> {
         let status = running.replica.status();
         let expected_role = match member.role {
             Role::Promised { .. } => return Some("is still waiting for its promotion"),
-            role => role.name(),
+            Role::Voter => MemberState::Voter,
+            Role::Observer => MemberState::Observer,
         };
         let lags = [
             (node.is_compromised_in(group) && self.schedule.operated, "was not rebuilt"),

@@ -13,7 +13,7 @@ use crate::world::World;
 use crate::world::chase::{Chase, Strike};
 use crate::world::events::Event;
 use concur_core::{Epoch, Health, ReplicaId, ReplicaSet};
-use concur_replica::Status;
+use concur_replica::{MemberState, Status};
 use std::time::Duration;
 
 /// The most crashes per run of nodes that are changing epoch or transferring state.
@@ -219,8 +219,8 @@ fn reconfig_crash_odds(name: &str) -> Option<u32> {
 /// The coverage name for a crash of a replica in this state.
 fn crash_coverage_name(status: &Status) -> &'static str {
     match status.role {
-        "joining" if status.fetching => "newcomer crashed in its transfer",
-        "sealed" => "crashed between two epochs",
+        MemberState::Joining if status.fetching => "newcomer crashed in its transfer",
+        MemberState::ChangingEpoch => "crashed between two epochs",
         _ if status.follows.is_some() => "crashed while it followed",
         _ => "crashed near a change",
     }

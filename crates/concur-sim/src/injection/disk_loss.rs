@@ -21,6 +21,7 @@ use crate::world::local_group::RunningReplica;
 use crate::world::node::{DiskCopy, DiskRun};
 use concur_core::{Epoch, Health, ReplicaId, ReplicaSet, Rng};
 use concur_peers::{Change, Configuration, DiskReport, Role};
+use concur_replica::MemberState;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -225,7 +226,7 @@ impl World<'_> {
     /// Checks this fault's precondition: an old copy never votes in an epoch in which it is a quorum by itself.
     pub(crate) fn check_old_copy(&self, group: usize, index: usize) -> Result<(), Violation> {
         let node = &self.nodes[index];
-        let Some(running) = node.running(group).filter(|running| node.has_old_disk && running.replica.role() == "voter") else {
+        let Some(running) = node.running(group).filter(|running| node.has_old_disk && running.replica.role() == MemberState::Voter) else {
             return Ok(());
         };
         let epoch = running.replica.settings().config.epoch;

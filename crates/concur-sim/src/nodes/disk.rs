@@ -9,7 +9,7 @@ use crate::world::events::Event;
 use crate::world::local_group::{EngineJob, StateEntries};
 use crate::world::node::{CrashPoint, Node, Process, QUIET_CHECKPOINTS, SilentWriteFault};
 use concur_core::{StoredState, Ticket};
-use concur_replica::{Event as ReplicaEvent, Output, Settings, ViewPart, ViewRequest};
+use concur_replica::{Event as ReplicaEvent, MemberState, Output, Settings, ViewPart, ViewRequest};
 use concur_store::log::{LogError, SECTOR_BYTES};
 use std::time::Duration;
 
@@ -133,7 +133,9 @@ impl World<'_> {
 
     /// Checks that a voter's durable ballot never decreases. Called when all its records are durable.
     fn check_ballot(&mut self, group: usize, index: usize) -> Result<(), Violation> {
-        let Some(running) = self.nodes[index].running(group).filter(|running| running.replica.role() == "voter") else { return Ok(()) };
+        let Some(running) = self.nodes[index].running(group).filter(|running| running.replica.role() == MemberState::Voter) else {
+            return Ok(());
+        };
         let Settings { config, strategy, .. } = running.replica.settings();
         // If the protocol has no single ballot, only the epoch is checked.
         let ballot = if strategy.traits.one_ballot { running.replica.inspect().ballot } else { 0 };

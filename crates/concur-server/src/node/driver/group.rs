@@ -12,7 +12,7 @@ use crate::node::peers::Attributes;
 use bytes::Bytes;
 use concur_core::{Epoch, Footprint, Freshness, GroupId, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Configuration, Outcome};
-use concur_replica::{Consistency, Event, Output, Refused, Replica, Reply, Request, Token};
+use concur_replica::{Consistency, Event, MemberState, Output, Refused, Replica, Reply, Request, Token};
 use std::collections::BTreeMap;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -452,7 +452,7 @@ impl<M: StateMachine> Group<M> {
         let mut status = GroupStatus {
             group: local.id,
             configuration: replica.configuration.clone(),
-            seat: replica.role,
+            seat: replica.role.as_str(),
             change: replica.change.clone(),
             lead_waits: replica.pending_leader_transfer.clone(),
             passage: replica.epoch_change_duration,
@@ -564,7 +564,7 @@ impl<M: StateMachine> Group<M> {
         let status = local.replica.status();
         let settings = local.replica.settings();
         // If the protocol is leaderless, or this replica does not track the leader, a voter acts as the leader.
-        let knows_leader = settings.strategy.traits.has_leader && status.role == "voter";
+        let knows_leader = settings.strategy.traits.has_leader && status.role == MemberState::Voter;
         let leader = if knows_leader { status.protocol.leader } else { acting_leader(local, nodes, status.role) };
         local.cached_status.role = status.protocol.role;
         local.cached_status.leader = leader;
@@ -574,7 +574,7 @@ impl<M: StateMachine> Group<M> {
         local.cached_status.stored_at = (status.stored.epoch.0, status.stored.count());
         local.cached_status.unapplied = status.unexecuted as u64 + status.protocol.undecided;
         local.cached_status.pending = (status.pending_commands + status.batches_in_flight) as u64;
-        if status.role == "voter" && local.cached_status.logged_leader != leader {
+        if status.role == MemberState::Voter && local.cached_status.logged_leader != leader {
             log_leader(local, nodes);
             local.cached_status.logged_leader = leader;
         }
@@ -611,14 +611,14 @@ fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes) 
 }
 
 /// Returns the acting leader of a leaderless group: the first reachable voter, provided that a quorum is reachable.
-fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes, role: &str) -> Option<ReplicaId> {
+fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes, role: MemberState) -> Option<ReplicaId> {
     let config = &local.replica.settings().config;
     let reachable = local.member_ids.connected_replicas(nodes).with(config.me).intersection(config.voters());
     // A hung member keeps its connections open, so prefer responsive ones.
     let responsive = Some(reachable.minus(local.replica.unresponsive())).filter(|responsive| !responsive.is_empty()).unwrap_or(reachable);
     let first = local.replica.settings().configuration.first.filter(|&first| responsive.contains(first));
-    let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, reachable) && role != "joining";
+    let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, reachable) && role != MemberState::Joining;
     // A learner reaches the voters through any one of them.
-    let is_available = has_quorum || (role == "observer" && !reachable.is_empty());
+    let is_available = has_quorum || (role == MemberState::Observer && !reachable.is_empty());
     is_available.then(|| first.or_else(|| responsive.iter().next()))?
 }

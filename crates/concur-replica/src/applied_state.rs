@@ -1,0 +1,32 @@
+//! `AppliedState` is the replicated state of a replica: its state machine, its applied position, and its applied batches and sessions.
+
+use crate::context::Context;
+use crate::stored_state::{CONFIGURATION_KEY, EXECUTED_PREFIX, MACHINE_PREFIX, MARK_KEY, with_prefix};
+use bytes::Bytes;
+use concur_core::{StateMachine, Wire};
+use concur_execution::{AppliedTable, Level, Sequencer, Stamp};
+
+/// The state that results from the applied decisions.
+pub(crate) struct AppliedState<M> {
+    pub(crate) machine: M,
+    /// The applied position, and the decisions that wait to be applied.
+    pub(crate) sequencer: Sequencer,
+    pub(crate) executed: AppliedTable,
+}
+
+impl<M: StateMachine> AppliedState<M> {
+    /// All state entries of the replica and its state machine.
+    pub(crate) fn entries(&self, cx: &Context) -> Vec<(Bytes, Bytes)> {
+        let configuration = (Bytes::from_static(CONFIGURATION_KEY), cx.settings.configuration.to_bytes());
+        let mut entries = vec![configuration, (Bytes::from_static(MARK_KEY), self.sequencer.mark().to_bytes())];
+        entries.extend(self.executed.state_entries().into_iter().map(|(key, value)| (with_prefix(EXECUTED_PREFIX, &key), value)));
+        entries.extend(self.machine.image().map(|(key, value)| (with_prefix(MACHINE_PREFIX, &key), value)));
+        entries
+    }
+}
+
+/// The stamp for a reply from the current state.
+pub(crate) fn stamp(level: Level, sequencer: &Sequencer, cx: &Context) -> Stamp {
+    let position = sequencer.applied_count();
+    Stamp { level, epoch: cx.settings.config.epoch, position, replica: cx.me() }
+}

@@ -1,0 +1,147 @@
+//! `Applier` applies committed batches to the state machine, in order and exactly once.
+
+mod batch;
+mod long_commands;
+mod reconciliation;
+
+use crate::api::{Decision, Output, Refused, Token};
+use crate::applied_state::AppliedState;
+use crate::batch_item;
+use crate::batch_item::Item;
+use crate::context::Context;
+use crate::group_time::GroupTime;
+use crate::peers::group_view::GroupView;
+use crate::proposer::Proposer;
+use crate::replication::Replication;
+use concur_core::{AnyInput, BatchId, Frontier, Instance, Ordering, Time, Value};
+use concur_execution::{Sequencer, SessionPosition, Stamp};
+use reconciliation::Reconciler;
+use std::collections::BTreeSet;
+use std::vec::IntoIter;
+
+/// The progress of applying decisions.
+#[derive(Debug)]
+pub(crate) struct Applier {
+    /// Whether anything was decided since execution last computed the instances that block it.
+    has_new_decisions: bool,
+    /// The undecided instances that block execution and have been reported to the protocol.
+    requested_instances: BTreeSet<Instance>,
+    /// The last step deferred applying its decisions, so that its records and acknowledgements could go out first.
+    is_deferred: bool,
+    /// The partly applied batch.
+    suspended: Option<Box<SuspendedBatch>>,
+    /// A reusable buffer for the items of a batch; empty between batches.
+    item_buffer: Vec<Item>,
+    pub(crate) reconciler: Reconciler,
+}
+
+/// The other parts that applying a batch changes.
+pub(crate) struct ApplyParts<'a, M> {
+    pub(crate) cx: &'a Context,
+    pub(crate) state: &'a mut AppliedState<M>,
+    pub(crate) proposer: &'a mut Proposer,
+    pub(crate) time: &'a mut GroupTime,
+}
+
+/// The context shared by all items of a batch while they are applied.
+#[derive(Debug)]
+struct BatchContext {
+    id: BatchId,
+    time_ms: u64,
+    /// Whether this run of this replica proposed the batch.
+    is_local: bool,
+    stamp: Stamp,
+    /// The local client of each remaining item, if any.
+    waiting: IntoIter<Option<(Token, Time)>>,
+}
+
+impl BatchContext {
+    /// Reports an unknown outcome to the clients of commands that could not be decoded.
+    fn fail_remaining(self, out: &mut Output) {
+        out.replies.extend(self.waiting.flatten().map(|(token, _)| (token, Err(Refused::Unknown))));
+    }
+}
+
+/// A command that the state machine has begun and not finished.
+#[derive(Debug, Clone, Copy)]
+struct PendingCommand {
+    token: Option<Token>,
+    session: Option<SessionPosition>,
+}
+
+/// A batch whose current command needs more steps.
+#[derive(Debug)]
+struct SuspendedBatch {
+    context: BatchContext,
+    command: PendingCommand,
+    rest: IntoIter<Item>,
+}
+
+impl Applier {
+    pub(crate) fn new(now: Time) -> Self {
+        Self {
+            has_new_decisions: false,
+            requested_instances: BTreeSet::new(),
+            is_deferred: false,
+            suspended: None,
+            item_buffer: Vec::new(),
+            reconciler: Reconciler::new(now),
+        }
+    }
+
+    /// Passes a decision of the protocol to the sequencer.
+    pub(crate) fn commit(&mut self, decision: Decision, sequencer: &mut Sequencer, cx: &Context, out: &mut Output) {
+        self.has_new_decisions = true;
+        out.decided.extend(cx.settings.record_executions.then(|| decision.clone()));
+        let Decision { epoch: _, run, value, order, dependencies } = decision;
+        let after = match &value {
+            Value::Batch(batch) if cx.settings.order == Ordering::Partial => batch_item::required_frontier(&batch.commands),
+            _ => None,
+        };
+        sequencer.add_decision_after(run, value, order, dependencies, after);
+    }
+
+    /// Defers applying the ready decisions to a later step, if other members wait for this step's records and no local client waits.
+    /// Returns whether it did.
+    pub(crate) fn try_defer(&mut self, is_awaited: bool, cx: &Context, out: &Output) -> bool {
+        self.is_deferred = cx.settings.ack_before_apply && self.has_new_decisions && !out.records.is_empty() && !is_awaited;
+        self.is_deferred
+    }
+
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.is_deferred
+    }
+
+    pub(crate) fn end_deferral(&mut self) {
+        self.is_deferred = false;
+    }
+
+    /// Reports each undecided instance that blocks execution to the protocol, once. `awaited` are the frontiers that reads and commands
+    /// wait for. They come from clients, so only their instances that some peer has applied are trusted.
+    pub(crate) fn request_missing_instances<'a>(
+        &mut self,
+        awaited: impl Iterator<Item = &'a Frontier>,
+        group: GroupView<'_>,
+        replication: &mut Replication,
+    ) {
+        if !std::mem::take(&mut self.has_new_decisions) {
+            return;
+        }
+        let mut wanted: BTreeSet<_> = group.sequencer.wanted().into_iter().collect();
+        let exists = |instance: &Instance| group.peers.has_any_applied(group.cx.epoch(), *instance);
+        wanted.extend(awaited.filter_map(|after| group.sequencer.undecided_in(after)).filter(exists));
+        replication.push_inputs(wanted.difference(&self.requested_instances).copied().map(AnyInput::Wanted));
+        self.requested_instances = wanted;
+    }
+
+    /// Makes the next execution recompute the instances that block it.
+    pub(crate) fn recheck_missing_instances(&mut self) {
+        self.has_new_decisions = true;
+    }
+
+    /// Forgets the instances that were reported to the old epoch's protocol.
+    pub(crate) fn leave_epoch(&mut self) {
+        self.requested_instances.clear();
+        self.recheck_missing_instances();
+    }
+}

@@ -1,0 +1,84 @@
+//! `Context` holds the facts that every part of a replica reads: its settings, its lifecycle state and the time of the current step.
+
+use crate::api::{MemberState, OutgoingMessage, Output, Settings};
+use crate::lifecycle::Lifecycle;
+use concur_core::{BatchId, Epoch, Inspection, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
+use concur_network::{Body, Envelope};
+use concur_peers::{Configuration, Role};
+use std::time::Duration;
+
+/// The minimum retry delay. It guarantees that each step terminates, whatever the configured timeouts.
+pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
+
+/// The facts that every part reads.
+pub(crate) struct Context {
+    pub(crate) settings: Settings,
+    pub(crate) lifecycle: Lifecycle,
+    pub(crate) now: Time,
+    pub(crate) wall_ms: u64,
+    /// The node is about to stop.
+    pub(crate) stopping: bool,
+    pub(crate) rng: Rng,
+}
+
+impl Context {
+    pub(crate) fn me(&self) -> ReplicaId {
+        self.settings.config.me
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.settings.config.epoch
+    }
+
+    /// All members except this one.
+    pub(crate) fn other_members(&self) -> ReplicaSet {
+        self.settings.configuration.member_ids().without(self.me())
+    }
+
+    /// Whether this run of this replica proposed the batch.
+    pub(crate) fn is_local(&self, batch: BatchId) -> bool {
+        batch.origin == self.me() && batch.boot == self.settings.boot
+    }
+
+    /// The protocol's view of its state; empty if the replica is not a voter.
+    pub(crate) fn inspect(&self) -> Inspection {
+        self.lifecycle.protocol().map(|protocol| protocol.inspect()).unwrap_or_default()
+    }
+
+    /// This replica's state as a member of the group.
+    pub(crate) fn member_state(&self) -> MemberState {
+        match &self.lifecycle {
+            Lifecycle::Empty => MemberState::Joining,
+            Lifecycle::Voter(_) => MemberState::Voter,
+            Lifecycle::ChangingEpoch(_) => MemberState::ChangingEpoch,
+            Lifecycle::Removed => MemberState::Removed,
+            Lifecycle::Outdated(_) => MemberState::Outdated,
+            // A voter whose disk may not vote yet is still joining.
+            Lifecycle::Learner => match self.settings.configuration.member(self.me()) {
+                Some(member) if member.role == Role::Observer => MemberState::Observer,
+                _ => MemberState::Joining,
+            },
+        }
+    }
+
+    /// Whether a reconfiguration entry from a peer leads to an epoch that this replica could enter.
+    pub(crate) fn is_valid_reconfig(&self, reconfig: &ReconfigEntry) -> bool {
+        let next = Epoch(self.epoch().0 + 1);
+        Configuration::from_bytes(&reconfig.body).is_ok_and(|configuration| self.settings.is_valid_configuration(&configuration, next))
+    }
+
+    /// The minimum interval between retries while the protocol knows no leader.
+    pub(crate) fn leader_poll_interval(&self) -> Duration {
+        (self.settings.config.heartbeat / 4).max(RETRY_DELAY_MIN)
+    }
+
+    /// Sends a message to peers immediately.
+    pub(crate) fn send_body(&self, to: ReplicaSet, urgent: bool, body: Body, out: &mut Output) {
+        if to.is_empty() {
+            return;
+        }
+        let config = &self.settings.config;
+        let bytes = Envelope { group: config.group, epoch: config.epoch, body }.encode();
+        out.sends.extend(to.iter().map(|to| OutgoingMessage { to, urgent, bytes: bytes.clone() }));
+    }
+}

@@ -1,0 +1,133 @@
+//! The sending side of a feed. A replica streams its applied entries, in apply order, to its followers: observers, new members, and voters
+//! that missed a reconfiguration entry and can no longer get it from their protocol.
+//!
+//! The replica retains a window of recently applied entries, across epochs and including reconfiguration entries. A follower sends its
+//! exact applied frontier. It receives the rest of the window and then every newly applied entry, with a few parts in flight. One replica's
+//! apply order is valid from any other replica's frontier, so a follower may switch sources at any time. A follower that needs entries
+//! older than the window is told to fetch a snapshot.
+//!
+//! Consecutive no-ops share one entry, because a protocol may decide hundreds of them at once.
+//!
+//! The window holds only applied entries, so instances discarded by a reconfiguration are never sent.
+
+use super::window::{FeedWindow, PARTS_IN_FLIGHT_MAX};
+use crate::api::Output;
+use crate::context::Context;
+use concur_core::{Frontier, ReplicaId, ReplicaSet, Time};
+use concur_execution::NextDecision;
+use concur_network::{Body, Feed, FeedEntry, FeedPosition};
+use std::collections::BTreeMap;
+
+/// The number of election timeouts after which a silent follower is dropped.
+const FOLLOWER_TIMEOUT_ELECTIONS: u32 = 4;
+
+/// The recently applied entries, and the followers that receive them.
+#[derive(Debug)]
+pub(crate) struct FeedSender {
+    window: FeedWindow,
+    followers: BTreeMap<ReplicaId, Follower>,
+}
+
+/// A follower's position in the feed.
+#[derive(Debug)]
+struct Follower {
+    /// The number of the instance to send next.
+    next: u64,
+    /// The number of unacknowledged parts.
+    parts_in_flight: u32,
+    last_contact: Time,
+}
+
+impl FeedSender {
+    pub(super) fn new(base: Frontier) -> Self {
+        Self { window: FeedWindow::new(base), followers: BTreeMap::new() }
+    }
+
+    /// Drops the entries and the followers after a snapshot has replaced the state.
+    pub(crate) fn restart(&mut self, base: Frontier) {
+        self.window.restart(base);
+        self.followers.clear();
+    }
+
+    /// One more than the feed number of the last instance.
+    pub(crate) fn end(&self) -> u64 {
+        self.window.end()
+    }
+
+    /// The total size of the entries applied since the process started.
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.window.applied_bytes()
+    }
+
+    /// Appends an applied decision to the window. A single-member group retains nothing. Snapshot transfers need the entries from
+    /// `retained_from` on.
+    pub(crate) fn append(&mut self, next: NextDecision, retained_from: Option<u64>, cx: &Context) {
+        let NextDecision { instance, value, order } = next;
+        let epoch = cx.epoch();
+        self.window.push(FeedEntry { epoch, run: instance.into(), value, order });
+        let bytes_max = if cx.settings.configuration.members.len() > 1 { cx.settings.feed_bytes_max } else { 0 };
+        self.window.trim(bytes_max, retained_from);
+    }
+
+    /// Handles a follower's request to start a feed, or its acknowledgement of a part.
+    pub(crate) fn handle_request(&mut self, from: ReplicaId, frontier: Option<Frontier>, is_start: bool, cx: &Context, out: &mut Output) {
+        if cx.lifecycle.is_empty() {
+            return;
+        }
+        let now = cx.now;
+        if !is_start {
+            if let Some(follower) = self.followers.get_mut(&from) {
+                follower.last_contact = now;
+                follower.parts_in_flight = follower.parts_in_flight.saturating_sub(1);
+            }
+            return;
+        }
+        if frontier.as_ref().is_some_and(|frontier| frontier.epoch > cx.epoch()) {
+            return; // The follower is ahead of this replica.
+        }
+        let bytes_max = feed_part_bytes(cx);
+        let part_after = |frontier: Frontier| Some((self.window.part_after_frontier(&frontier, bytes_max)?, frontier));
+        let Some(((entries, part_end), frontier)) = frontier.and_then(part_after) else {
+            return self.send_feed_gone(from, cx, out);
+        };
+        self.followers.insert(from, Follower { next: part_end, parts_in_flight: 1, last_contact: now });
+        send_feed(from, FeedPosition::Frontier(frontier), part_end, entries, cx, out);
+    }
+
+    /// Sends newly applied entries to the followers.
+    pub(crate) fn send_new_entries(&mut self, cx: &Context, out: &mut Output) {
+        if self.followers.is_empty() {
+            return;
+        }
+        let (now, timeout, end) = (cx.now, cx.settings.config.election * FOLLOWER_TIMEOUT_ELECTIONS, self.end());
+        self.followers.retain(|_, follower| now.since(follower.last_contact) < timeout);
+        let is_ready = |follower: &Follower| follower.parts_in_flight < PARTS_IN_FLIGHT_MAX && follower.next < end;
+        while let Some(id) = self.followers.iter().find(|(_, follower)| is_ready(follower)).map(|(&id, _)| id) {
+            let after = self.followers[&id].next;
+            let Some((entries, part_end)) = self.window.part_from(after, feed_part_bytes(cx)) else {
+                self.send_feed_gone(id, cx, out);
+                continue;
+            };
+            if let Some(follower) = self.followers.get_mut(&id) {
+                follower.next = part_end;
+                follower.parts_in_flight += 1;
+            }
+            send_feed(id, FeedPosition::Number(after), part_end, entries, cx, out);
+        }
+    }
+
+    fn send_feed_gone(&mut self, id: ReplicaId, cx: &Context, out: &mut Output) {
+        self.followers.remove(&id);
+        out.notes.push(("feed gone", None));
+        cx.send_body(ReplicaSet::one(id), false, Body::FeedGone {}, out);
+    }
+}
+
+fn send_feed(to: ReplicaId, after: FeedPosition, part_end: u64, entries: Vec<FeedEntry>, cx: &Context, out: &mut Output) {
+    let feed = Feed { boot: cx.settings.boot, after, end: part_end, entries };
+    cx.send_body(ReplicaSet::one(to), false, Body::Feed(feed), out);
+}
+
+fn feed_part_bytes(cx: &Context) -> usize {
+    cx.settings.config.message_bytes_max.min(1 << 20)
+}

@@ -1,0 +1,94 @@
+//! `Membership` proposes changes of the members and of the leader, and keeps the state that spans an epoch change.
+
+mod automatic_changes;
+mod future_epoch_buffer;
+mod leader_tenure;
+mod preferred_leader;
+mod reconfiguration;
+mod term;
+
+use crate::api::Output;
+use crate::context::Context;
+use crate::peers::group_view::GroupView;
+use crate::proposer::Proposer;
+use crate::replication::Replication;
+use crate::storage::Storage;
+use concur_core::Time;
+use concur_peers::Configuration;
+use future_epoch_buffer::FutureEpochBuffer;
+use leader_tenure::LeaderTenure;
+use std::time::Duration;
+use term::Terms;
+
+/// A replica's local state about epochs, members and leaders.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    /// When this replica first noticed that a member can be promoted.
+    promotable_since: Option<Time>,
+    /// When this replica first noticed that the feature level can be raised, or that the configuration needs confirmation.
+    auto_change_due_since: Option<Time>,
+    /// Another founder has derived a different cluster id.
+    needs_confirmation: bool,
+    tenure: LeaderTenure,
+    pub(crate) terms: Terms,
+    /// Messages of epochs that this replica has not entered yet.
+    pub(crate) future_messages: FutureEpochBuffer,
+    /// The configuration has changed and has not yet been passed to the driver.
+    reconfigured: bool,
+    epoch_change_duration: Option<Duration>,
+}
+
+/// The other parts that proposing a change needs.
+pub(crate) struct ChangeParts<'a> {
+    pub(crate) group: GroupView<'a>,
+    pub(crate) storage: &'a Storage,
+    pub(crate) proposer: &'a mut Proposer,
+    pub(crate) replication: &'a mut Replication,
+}
+
+impl Membership {
+    pub(crate) fn new(now: Time) -> Self {
+        Self {
+            promotable_since: None,
+            auto_change_due_since: None,
+            needs_confirmation: false,
+            tenure: LeaderTenure::new(now),
+            terms: Terms::default(),
+            future_messages: FutureEpochBuffer::default(),
+            reconfigured: true,
+            epoch_change_duration: None,
+        }
+    }
+
+    /// Makes `next` the current configuration. `fresh` is whether this replica applied the entry that started its epoch.
+    pub(crate) fn adopt_configuration(&mut self, next: Configuration, fresh: bool, cx: &mut Context) {
+        self.terms.leave_epoch(cx);
+        if let Err(error) = cx.settings.adopt_configuration(next) {
+            panic!("{error}: a configuration must be checked before it is proposed");
+        }
+        self.begin_epoch_tenure(fresh, cx);
+        self.promotable_since = None;
+        self.reconfigured = true;
+    }
+
+    /// Passes the configuration to the driver if it has changed.
+    pub(crate) fn report_configuration(&mut self, cx: &Context, out: &mut Output) {
+        if std::mem::take(&mut self.reconfigured) {
+            out.configuration = Some(cx.settings.configuration.clone());
+        }
+    }
+
+    /// Makes the voters agree on one configuration, because another founder has derived a different cluster id.
+    pub(crate) fn request_confirmation(&mut self) {
+        self.needs_confirmation = true;
+    }
+
+    pub(crate) fn record_epoch_change(&mut self, duration: Duration) {
+        self.epoch_change_duration = Some(duration);
+    }
+
+    /// How long the last epoch change took.
+    pub(crate) fn epoch_change_duration(&self) -> Option<Duration> {
+        self.epoch_change_duration
+    }
+}

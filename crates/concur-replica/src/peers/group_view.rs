@@ -1,0 +1,82 @@
+//! `GroupView` compares the members' progress with this replica's: who lags, by how much, and who is caught up.
+
+use super::{Peer, Peers};
+use crate::api::PeerStatus;
+use crate::context::Context;
+use concur_core::{Frontier, ReplicaId, ReplicaSet};
+use concur_execution::Sequencer;
+
+/// The progress of all members, as this replica knows it.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupView<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) peers: &'a Peers,
+    pub(crate) sequencer: &'a Sequencer,
+}
+
+impl Peers {
+    /// Combines the other members' progress with this replica's.
+    pub(crate) fn view<'a>(&'a self, sequencer: &'a Sequencer, cx: &'a Context) -> GroupView<'a> {
+        GroupView { cx, peers: self, sequencer }
+    }
+}
+
+impl GroupView<'_> {
+    /// The number of decisions by which a member is known to lag the most advanced member. `None` if it is in another epoch or has not
+    /// reported.
+    pub(crate) fn lag(&self, peer: &Peer) -> Option<u64> {
+        Some(self.highest_applied_count().saturating_sub(self.applied_in_epoch(peer)?))
+    }
+
+    /// The number of decisions by which this replica lags the most advanced member.
+    pub(crate) fn own_lag(&self) -> u64 {
+        self.highest_applied_count() - self.sequencer.applied_count()
+    }
+
+    /// The highest number of this epoch's decisions that any member is known to have applied.
+    pub(crate) fn highest_applied_count(&self) -> u64 {
+        let others = self.peers.by_id.values().filter_map(|peer| self.applied_in_epoch(peer)).max();
+        self.sequencer.applied_count().max(others.unwrap_or(0))
+    }
+
+    /// The members that are reachable and caught up, possibly including this replica.
+    pub(crate) fn caught_up_members(&self) -> ReplicaSet {
+        let caught_up = |(_, peer): &(&ReplicaId, &Peer)| self.is_caught_up(peer);
+        let others: ReplicaSet = self.peers.by_id.iter().filter(caught_up).map(|(&id, _)| id).collect();
+        if self.own_lag() <= self.allowed_lag() { others.with(self.cx.me()) } else { others }
+    }
+
+    /// Whether a member is reachable and caught up. Its durable state must be in this epoch, so that it recovers into this epoch after a
+    /// crash.
+    pub(crate) fn is_caught_up(&self, peer: &Peer) -> bool {
+        let is_in_epoch = !peer.has_no_durable_state && peer.stored.as_ref().is_some_and(|stored| stored.epoch == self.cx.epoch());
+        is_in_epoch && peer.seems_up(self.cx) && self.lag(peer).is_some_and(|lag| lag <= self.allowed_lag())
+    }
+
+    /// Whether a live member has applied an instance that this replica has not.
+    pub(crate) fn is_ahead(&self, id: ReplicaId) -> bool {
+        let ahead = |peer: &Peer| peer.executed.as_ref().is_some_and(|executed| !self.sequencer.covers(executed));
+        self.peers.get(id).is_some_and(|peer| peer.seems_up(self.cx) && ahead(peer))
+    }
+
+    /// The known status of the other members.
+    pub(crate) fn peer_status(&self) -> Vec<(ReplicaId, PeerStatus)> {
+        let status = |(&id, peer): (&ReplicaId, &Peer)| {
+            let (executed, stored) = (peer.executed.clone()?, peer.stored.clone()?);
+            let (silent_for, incarnation, lag) = (self.cx.now.since(peer.last_contact), peer.incarnation, self.lag(peer));
+            Some((id, PeerStatus { executed, stored, silent_for, incarnation, lag }))
+        };
+        self.peers.by_id.iter().filter_map(status).collect()
+    }
+
+    /// The number of decisions by which a caught-up member may lag: the configured limit, or the number of recent decisions if that is
+    /// higher. Under sustained load no follower gets any closer.
+    fn allowed_lag(&self) -> u64 {
+        self.cx.settings.caught_up_lag_max.max(self.highest_applied_count().saturating_sub(self.peers.recent_progress.previous_count))
+    }
+
+    /// The number of this epoch's decisions that a member has applied, if it is in this epoch.
+    fn applied_in_epoch(&self, peer: &Peer) -> Option<u64> {
+        peer.executed.as_ref().filter(|executed| executed.epoch == self.cx.epoch()).map(Frontier::count)
+    }
+}

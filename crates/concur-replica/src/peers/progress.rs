@@ -1,0 +1,128 @@
+//! Progress reports: members exchange their applied and durable frontiers.
+
+use super::{PROGRESS_MIN_HEARTBEATS, PROGRESS_REPEAT_HEARTBEATS, Peers, RecentProgress};
+use crate::api::Output;
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::storage::Storage;
+use concur_core::{AnyInput, Frontier, Health, ReplicaId, ReplicaSet, Time};
+use concur_execution::Sequencer;
+use concur_network::Body;
+
+/// The effect of a progress report on this replica's knowledge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReportOutcome {
+    /// The sender is not a known member.
+    UnknownSender,
+    /// The report is from an earlier incarnation of the sender's disk.
+    Stale,
+    /// The sender's frontiers were updated.
+    Recorded,
+}
+
+impl Peers {
+    /// Records a member's progress report.
+    pub(crate) fn record_report(
+        &mut self,
+        from: ReplicaId,
+        executed: Frontier,
+        stored: Frontier,
+        incarnation: u64,
+        replication: &mut Replication,
+        cx: &Context,
+    ) -> ReportOutcome {
+        self.record_incarnation(from, incarnation);
+        let Some(peer) = self.by_id.get_mut(&from) else { return ReportOutcome::UnknownSender };
+        if incarnation < peer.incarnation {
+            return ReportOutcome::Stale;
+        }
+        peer.has_no_durable_state = false;
+        let entered = executed.epoch == cx.epoch() && peer.executed.as_ref().is_some_and(|before| before.epoch < cx.epoch());
+        for (known, reported) in [(&mut peer.executed, executed), (&mut peer.stored, stored)] {
+            match known {
+                Some(known) => known.join(&reported),
+                None => *known = Some(reported),
+            }
+        }
+        if entered && cx.settings.config.voters().contains(from) {
+            // The peer now accepts messages that it previously had to drop.
+            replication.push_input(AnyInput::Peer(from, Health::Up));
+        }
+        ReportOutcome::Recorded
+    }
+
+    /// Handles a member's report that it has no durable state yet, or has not verified it.
+    pub(crate) fn handle_no_durable_state(&mut self, from: ReplicaId, incarnation: u64, cx: &Context) {
+        self.record_incarnation(from, incarnation);
+        if let Some(peer) = self.by_id.get_mut(&from).filter(|peer| peer.incarnation == incarnation) {
+            // From a joining member, this may arrive after its first progress report.
+            peer.has_no_durable_state = cx.settings.config.voters().contains(from);
+        }
+    }
+
+    /// Records a member's disk incarnation. An earlier incarnation's state is lost, so the member no longer counts as caught up.
+    fn record_incarnation(&mut self, from: ReplicaId, incarnation: u64) {
+        if let Some(peer) = self.by_id.get_mut(&from).filter(|peer| peer.incarnation < incarnation) {
+            (peer.executed, peer.stored, peer.incarnation) = (None, None, incarnation);
+        }
+    }
+
+    /// Samples the group's progress once per election timeout.
+    pub(crate) fn sample_progress(&mut self, sequencer: &Sequencer, cx: &Context) {
+        if cx.now.since(self.recent_progress.sampled_at) >= cx.settings.config.election {
+            self.recent_progress = RecentProgress {
+                sampled_at: cx.now,
+                latest_count: self.view(sequencer, cx).highest_applied_count(),
+                previous_count: self.recent_progress.latest_count,
+            };
+        }
+    }
+
+    /// Makes the next progress report due now.
+    pub(crate) fn expedite_report(&mut self, now: Time) {
+        self.progress_due = now;
+    }
+
+    /// Reports this replica's progress to the members after it has changed, and periodically otherwise.
+    pub(crate) fn report_progress_if_due(&mut self, sequencer: &Sequencer, storage: &Storage, cx: &Context, out: &mut Output) {
+        let interval = cx.settings.config.heartbeat * (PROGRESS_REPEAT_HEARTBEATS - PROGRESS_MIN_HEARTBEATS);
+        // Members that wait for this replica to catch up need a prompt report.
+        let is_urgent = *storage.stored() != self.reported_progress || self.reported_lagging;
+        let due = if is_urgent { self.progress_due - interval } else { self.progress_due };
+        if cx.now < due {
+            return;
+        }
+        self.broadcast_progress(cx.other_members(), sequencer, storage, cx, out);
+    }
+
+    /// Sends this replica's progress to these members.
+    pub(crate) fn broadcast_progress(&mut self, to: ReplicaSet, sequencer: &Sequencer, storage: &Storage, cx: &Context, out: &mut Output) {
+        self.reported_progress.clone_from(storage.stored());
+        self.reported_lagging = self.view(sequencer, cx).own_lag() > cx.settings.caught_up_lag_max;
+        self.progress_due = cx.now + cx.settings.config.heartbeat * PROGRESS_REPEAT_HEARTBEATS;
+        // A replica whose state is not durable yet reports no progress, because others would rely on state that a crash could lose.
+        let incarnation = cx.settings.incarnation;
+        let has_durable_state = !cx.lifecycle.has_no_durable_state() && !storage.is_engine_verifying();
+        cx.send_body(
+            to,
+            false,
+            if has_durable_state { progress_message(sequencer, storage, cx) } else { Body::NoDurableState { incarnation } },
+            out,
+        );
+    }
+
+    /// Sends this replica's progress to a member in an earlier epoch, with rate limiting.
+    pub(crate) fn send_progress_to(&mut self, to: ReplicaId, sequencer: &Sequencer, storage: &Storage, cx: &Context, out: &mut Output) {
+        let (now, interval) = (cx.now, cx.settings.config.heartbeat / 2);
+        let peer = self.by_id.entry(to).or_default();
+        if peer.next_report_at > now || cx.lifecycle.has_no_durable_state() {
+            return;
+        }
+        peer.next_report_at = now + interval;
+        cx.send_body(ReplicaSet::one(to), false, progress_message(sequencer, storage, cx), out);
+    }
+}
+
+fn progress_message(sequencer: &Sequencer, storage: &Storage, cx: &Context) -> Body {
+    Body::Progress { executed: sequencer.frontier(), stored: storage.stored().clone(), incarnation: cx.settings.incarnation }
+}

@@ -1,0 +1,175 @@
+//! The in-flight batches of this replica's clients.
+
+use crate::api::Token;
+use crate::context::{Context, RETRY_DELAY_MIN};
+use concur_core::{BatchId, ReplicaId, Time, Value};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The maximum number of times that a retry delay doubles.
+pub(crate) const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+
+/// The batches of this replica's clients that are not applied yet.
+#[derive(Debug, Default)]
+pub(crate) struct InflightBatches {
+    pub(crate) by_number: BTreeMap<u64, InflightBatch>,
+    /// The number and description of the in-flight reconfiguration entry, if any.
+    reconfig: Option<(u64, String)>,
+    next_number: u64,
+}
+
+/// One in-flight batch.
+#[derive(Debug)]
+pub(crate) struct InflightBatch {
+    pub(crate) value: Value,
+    pub(crate) proposed_at: Time,
+    /// The client that waits for each command.
+    pub(crate) waiting: Vec<Option<(Token, Time)>>,
+    /// The replica to which it was last forwarded, if any.
+    pub(crate) forwarded_to: Option<ReplicaId>,
+    /// When to resubmit it.
+    pub(crate) retry_at: Time,
+    /// The number of resubmissions since a replica last appeared to accept it.
+    pub(crate) retries: u32,
+    /// The number of leader hints followed since the last submission.
+    pub(crate) redirects: u32,
+    /// The protocol knows no replica that could propose it.
+    pub(crate) awaits_leader: bool,
+    /// It was rejected, lost or committed out of order. No other batch is proposed until it is applied.
+    pub(crate) is_retrying: bool,
+    /// It was rejected and has not been resubmitted since.
+    pub(crate) is_rejected: bool,
+}
+
+impl InflightBatch {
+    pub(crate) fn new(value: Value, waiting: Vec<Option<(Token, Time)>>, proposed_at: Time, retry_at: Time) -> Self {
+        let (awaits_leader, is_retrying, is_rejected) = (false, false, false);
+        Self {
+            value,
+            proposed_at,
+            waiting,
+            forwarded_to: None,
+            retry_at,
+            retries: 0,
+            redirects: 0,
+            awaits_leader,
+            is_retrying,
+            is_rejected,
+        }
+    }
+}
+
+impl InflightBatches {
+    /// The number of in-flight batches. A reconfiguration entry does not count, so it delays no batch.
+    pub(crate) fn len(&self) -> usize {
+        self.by_number.len() - usize::from(self.reconfig.is_some())
+    }
+
+    /// A description of the in-flight change, if any.
+    pub(crate) fn pending_change(&self) -> Option<String> {
+        self.reconfig.as_ref().map(|(_, description)| description.clone())
+    }
+
+    /// Allocates the number of the next batch or reconfiguration entry.
+    pub(crate) fn allocate_number(&mut self) -> u64 {
+        self.next_number += 1;
+        self.next_number - 1
+    }
+
+    /// Adds a proposed reconfiguration entry.
+    pub(crate) fn insert_reconfig(&mut self, number: u64, flight: InflightBatch, description: String) {
+        assert!(self.reconfig.is_none(), "a replica must propose one change at a time");
+        self.reconfig = Some((number, description));
+        self.by_number.insert(number, flight);
+    }
+
+    /// Removes an applied reconfiguration entry if this replica proposed it, and returns its waiting client.
+    pub(crate) fn complete_reconfig(&mut self, id: BatchId) -> Option<Token> {
+        let (number, _) =
+            self.reconfig.take_if(|(number, _)| self.by_number.get(number).is_some_and(|flight| flight.value.id() == Some(id)))?;
+        let flight = self.by_number.remove(&number)?;
+        flight.waiting.into_iter().flatten().map(|(token, _)| token).next()
+    }
+
+    /// Removes the unapplied reconfiguration entries, and returns the waiting client of each.
+    pub(crate) fn take_unapplied_reconfigs(&mut self) -> Vec<Option<Token>> {
+        let Some((number, _)) = self.reconfig.take() else { return Vec::new() };
+        let flight = self.by_number.remove(&number);
+        flight.into_iter().map(|flight| flight.waiting.into_iter().flatten().map(|(token, _)| token).next()).collect()
+    }
+
+    /// Schedules all batches for immediate resubmission, and returns whether there are any.
+    pub(crate) fn resubmit_all(&mut self, now: Time) -> bool {
+        for flight in self.by_number.values_mut() {
+            (flight.retry_at, flight.retries) = (now, 0);
+        }
+        !self.by_number.is_empty()
+    }
+
+    pub(crate) fn wake_at(&self) -> Option<Time> {
+        self.by_number.values().map(|flight| flight.retry_at).min()
+    }
+
+    /// Removes an applied batch.
+    pub(crate) fn remove(&mut self, number: u64) -> Option<InflightBatch> {
+        self.by_number.remove(&number)
+    }
+
+    /// The in-flight batches, by number, without the reconfiguration entry.
+    pub(crate) fn batches(&self) -> impl DoubleEndedIterator<Item = (u64, &InflightBatch)> {
+        self.by_number.iter().filter(|(_, flight)| !flight.value.is_reconfig()).map(|(&number, flight)| (number, flight))
+    }
+
+    /// Whether a batch was rejected, lost or committed out of order, and is not applied yet.
+    pub(crate) fn has_retrying_batch(&self) -> bool {
+        self.batches().any(|(_, flight)| flight.is_retrying)
+    }
+
+    /// Resubmits a batch that committed before a predecessor, together with the earlier batches, which may be lost.
+    pub(crate) fn resubmit_out_of_order(&mut self, number: u64, now: Time) {
+        let mut retry_at = now;
+        for (&earlier, flight) in self.by_number.range_mut(..=number).filter(|(_, flight)| !flight.value.is_reconfig()) {
+            if flight.is_rejected {
+                retry_at = retry_at.max(flight.retry_at);
+            } else if !flight.is_retrying || earlier == number {
+                (flight.retry_at, flight.retries, flight.is_retrying) = (retry_at, 0, true);
+            }
+        }
+    }
+
+    /// The ids of the in-flight batches.
+    pub(crate) fn ids(&self) -> Vec<BatchId> {
+        self.by_number.values().filter_map(|flight| flight.value.id()).collect()
+    }
+
+    /// Removes the clients whose deadline has passed. Their commands may still be applied.
+    pub(crate) fn expire(&mut self, now: Time, mut on_expired: impl FnMut(Token)) {
+        for waiting in self.by_number.values_mut().flat_map(|flight| &mut flight.waiting) {
+            if let Some((token, deadline)) = *waiting
+                && deadline <= now
+            {
+                on_expired(token);
+                *waiting = None;
+            }
+        }
+    }
+
+    /// Resubmits the batches for which no leader was known.
+    pub(crate) fn retry_leaderless(&mut self, now: Time) {
+        for flight in self.by_number.values_mut().filter(|flight| flight.awaits_leader) {
+            flight.retry_at = flight.retry_at.min(now);
+        }
+    }
+
+    /// Schedules an early resubmission of the batches forwarded to a peer that is probably down.
+    pub(crate) fn handle_peer_down(&mut self, id: ReplicaId, retry_at: Time) {
+        for flight in self.by_number.values_mut().filter(|flight| flight.forwarded_to == Some(id)) {
+            flight.retry_at = flight.retry_at.min(retry_at);
+        }
+    }
+}
+
+/// An election timeout, doubled for each retry.
+pub(super) fn retry_timeout(retries: u32, cx: &Context) -> Duration {
+    cx.settings.config.election.max(RETRY_DELAY_MIN) * (1 << retries.min(BACKOFF_DOUBLINGS_MAX))
+}

@@ -1,0 +1,231 @@
+//! `Proposer` collects commands into batches and submits them to the protocol, or forwards them to the leader. It retries lost batches
+//! under the same id.
+//!
+//! Commands that arrive while a batch is uncommitted accumulate for the next batch. At high commit latency, batches are pipelined: as many
+//! are in flight as the latency warrants ([`PipelinePacer`]), and [`batch_order`] preserves their order. At low latency one batch is in
+//! flight at a time, because smaller batches would cost more and gain nothing. A busy leader proposes its own batch together with batches
+//! that are about to be forwarded ([`BatchBundler`]).
+
+mod batch_builder;
+mod batch_order;
+mod bundler;
+pub(crate) mod command_queue;
+mod forwarding;
+mod inflight;
+mod pipeline_pacer;
+mod windowed_min;
+
+use crate::api::{Output, Refused, Reply, Settings, Token};
+use crate::applied_state::stamp;
+use crate::context::Context;
+use crate::replication::Replication;
+use batch_order::BATCH_ORDER_LEVEL;
+use bundler::BatchBundler;
+use command_queue::{CommandQueue, QueuedCommand};
+use concur_core::{AnyInput, BatchId, Frontier, Ordering, ReconfigEntry, ReplicaId, StateMachine, Time, Value, Wire};
+use concur_execution::{AppliedTable, Level, Sequencer};
+use concur_peers::{ChangeError, Configuration, Outcome};
+use inflight::{InflightBatch, InflightBatches, retry_timeout};
+use pipeline_pacer::PipelinePacer;
+
+/// The commands and batches of this replica's clients, from their arrival until they are applied.
+#[derive(Debug, Default)]
+pub(crate) struct Proposer {
+    pending: CommandQueue,
+    inflight: InflightBatches,
+    pacer: PipelinePacer,
+    bundler: BatchBundler,
+}
+
+impl Proposer {
+    /// Queues a command for the next batch.
+    pub(crate) fn enqueue_command(&mut self, command: QueuedCommand, cx: &Context, out: &mut Output) {
+        let size = command.item.size_bytes();
+        let is_full =
+            self.pending.total_len() >= cx.settings.pending_commands_max || self.pending.bytes() + size > cx.settings.pending_bytes_max;
+        let error = if size > cx.settings.config.message_bytes_max {
+            Refused::TooLarge
+        } else if is_full {
+            Refused::Busy
+        } else if command.after.is_some() {
+            return self.pending.push_blocked(command);
+        } else {
+            return self.pending.push(command);
+        };
+        out.replies.extend(command.token.map(|token| (token, Err(error))));
+    }
+
+    /// Queues a command that must be applied after a position. In a total order this always holds, because the position was committed
+    /// before the command is proposed. In a partial order this replica must apply the position first. That proves that it exists, so a
+    /// client cannot block others with a bogus position.
+    pub(crate) fn enqueue_command_after(&mut self, after: Frontier, command: QueuedCommand, cx: &Context, out: &mut Output) {
+        let after = (cx.settings.order == Ordering::Partial).then(|| Box::new(after));
+        self.enqueue_command(QueuedCommand { after, ..command }, cx, out);
+    }
+
+    /// Unblocks the commands whose required frontier is applied.
+    pub(crate) fn unblock_commands(&mut self, sequencer: &Sequencer) {
+        self.pending.unblock(|after| sequencer.covers(after));
+    }
+
+    /// On shutdown, rejects the commands that wait for an unapplied position.
+    pub(crate) fn reject_blocked_commands(&mut self, out: &mut Output) {
+        self.pending.reject_blocked(|token| out.replies.push((token, Err(Refused::Stopping))));
+    }
+
+    /// Rejects the queued commands whose deadline has passed.
+    pub(crate) fn expire_queued(&mut self, now: Time, out: &mut Output) {
+        self.pending.expire(now, |token| out.replies.push((token, Err(Refused::Expired))));
+    }
+
+    /// Reports an unknown outcome for the proposed commands whose deadline has passed.
+    pub(crate) fn expire_inflight(&mut self, now: Time, out: &mut Output) {
+        self.inflight.expire(now, |token| out.replies.push((token, Err(Refused::Unknown))));
+    }
+
+    /// Batches the waiting commands while the in-flight limit allows, and resubmits overdue batches.
+    pub(crate) fn propose<M: StateMachine>(&mut self, machine: &M, replication: &mut Replication, cx: &Context, out: &mut Output) {
+        if cx.lifecycle.is_changing_epoch() {
+            return; // Nothing is proposed during an epoch change.
+        }
+        if self.bundler.expire_wait(cx.now) {
+            out.notes.push(("bundle wait timed out", None));
+        }
+        replication.push_inputs(self.bundler.take_ready(cx.now).into_iter().map(AnyInput::Submit));
+        while self.next_batch_at(cx).is_some_and(|at| at <= cx.now) {
+            self.propose_batch(machine, replication, cx, out);
+        }
+        let overdue: Vec<u64> = self.inflight.by_number.iter().filter(|(_, f)| f.retry_at <= cx.now).map(|(&n, _)| n).collect();
+        for number in overdue {
+            self.resubmit_batch(number, replication, cx);
+        }
+    }
+
+    /// The earliest time for the next batch; `None` if no command is waiting, or if a batch must commit first.
+    fn next_batch_at(&self, cx: &Context) -> Option<Time> {
+        if self.pending.len() == 0 {
+            return None;
+        }
+        let in_flight = self.inflight.len();
+        if in_flight == 0 {
+            return Some(self.bundler.wait_deadline().unwrap_or(cx.now));
+        }
+        let Settings { batches_in_flight_max, config, configuration, .. } = &cx.settings;
+        let limit = batches_in_flight_max.min(&config.window_max);
+        // Stop pipelining during a retry: later batches would commit first and be skipped.
+        if configuration.level < BATCH_ORDER_LEVEL || in_flight >= *limit || self.inflight.has_retrying_batch() {
+            return None;
+        }
+        self.pacer.next_at(cx.settings.batch_spacing, *limit)
+    }
+
+    /// When [`propose`](Self::propose) has work to do.
+    pub(crate) fn wake_at(&self, cx: &Context) -> Option<Time> {
+        let deadlines = [self.inflight.wake_at(), self.next_batch_at(cx), self.bundler.wake_at()];
+        // Nothing is proposed during an epoch change.
+        deadlines.into_iter().flatten().min().filter(|_| !cx.lifecycle.is_changing_epoch())
+    }
+
+    /// Proposes the entry that ends this epoch and starts `next`.
+    pub(crate) fn propose_reconfig(
+        &mut self,
+        next: &Configuration,
+        description: String,
+        waiting: Option<(Token, Time)>,
+        replication: &mut Replication,
+        cx: &Context,
+    ) {
+        let number = self.inflight.allocate_number();
+        let id = BatchId { origin: cx.me(), boot: cx.settings.boot, number };
+        let reconfig = Value::Seal(ReconfigEntry { id, body: next.to_bytes() });
+        let retry_at = cx.now + retry_timeout(0, cx);
+        self.inflight.insert_reconfig(number, InflightBatch::new(reconfig.clone(), vec![waiting], cx.now, retry_at), description);
+        replication.push_input(AnyInput::Submit(reconfig));
+    }
+
+    /// Removes a local batch that is being applied, and returns the client that waits for each of its commands.
+    pub(crate) fn complete_batch(&mut self, number: u64, now: Time) -> Vec<Option<(Token, Time)>> {
+        let Some(flight) = self.inflight.remove(number) else { return Vec::new() };
+        self.pacer.record_latency(now.since(flight.proposed_at), now);
+        flight.waiting
+    }
+
+    /// Records that a batch of any member was applied, so that the bundler can await that member's next batch.
+    pub(crate) fn record_applied(&mut self, id: BatchId, commands: usize, cx: &Context) {
+        if let Some(commands_min) = cx.settings.bundle_commands_min {
+            self.bundler.record_applied(id, commands, commands_min, cx.settings.batch_spacing.saturating_mul(2), cx.now);
+        }
+    }
+
+    /// Removes an applied reconfiguration entry if this replica proposed it, and returns its waiting client.
+    pub(crate) fn complete_reconfig(&mut self, id: BatchId) -> Option<Token> {
+        self.inflight.complete_reconfig(id)
+    }
+
+    /// Rejects the unapplied changes that this replica proposed. After a snapshot install it cannot know which were applied, and reports an
+    /// unknown outcome.
+    pub(crate) fn reject_superseded_changes(&mut self, executed: bool, sequencer: &Sequencer, cx: &Context, out: &mut Output) {
+        let (epoch, stamp) = (cx.epoch(), stamp(Level::Strong, sequencer, cx));
+        for token in self.inflight.take_unapplied_reconfigs() {
+            out.notes.push(("reconfiguration superseded", None));
+            let body = Outcome::Refused(ChangeError::Superseded { epoch }).to_bytes();
+            let result = if executed { Ok(Reply { body, stamp }) } else { Err(Refused::Unknown) };
+            out.replies.extend(token.map(|token| (token, result)));
+        }
+    }
+
+    /// Reports an unknown outcome for in-flight batches that the snapshot includes, because their replies are not available here.
+    pub(crate) fn fail_batches_in_snapshot(&mut self, executed: &AppliedTable, out: &mut Output) {
+        for id in self.inflight.ids() {
+            if !executed.contains(id) {
+                continue;
+            }
+            let waiting = self.inflight.remove(id.number).map(|InflightBatch { waiting, .. }| waiting);
+            for (token, _) in waiting.into_iter().flatten().flatten() {
+                out.replies.push((token, Err(Refused::Unknown)));
+            }
+        }
+    }
+
+    /// Drops the batches that other members forwarded in the old epoch.
+    pub(crate) fn leave_epoch(&mut self) {
+        self.bundler = BatchBundler::default();
+    }
+
+    /// Schedules all batches for resubmission in the new epoch.
+    pub(crate) fn begin_epoch(&mut self, now: Time, out: &mut Output) {
+        if self.inflight.resubmit_all(now) {
+            out.notes.push(("batch resubmitted after a reconfiguration", None));
+        }
+    }
+
+    /// Records the current leader. Commit latencies under another leader or epoch no longer count.
+    pub(crate) fn record_leader(&mut self, leader: Option<ReplicaId>, cx: &Context) {
+        self.pacer.measured_under(cx.epoch(), leader);
+    }
+
+    /// The number of commands waiting for a batch.
+    pub(crate) fn pending_commands(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The number of uncommitted batches.
+    pub(crate) fn batches_in_flight(&self) -> usize {
+        self.inflight.len()
+    }
+
+    /// Whether no command is queued, blocked or in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.inflight.len() + self.pending.total_len() == 0
+    }
+
+    /// A description of the in-flight change, if any.
+    pub(crate) fn pending_change(&self) -> Option<String> {
+        self.inflight.pending_change()
+    }
+
+    /// The frontiers that blocked commands require.
+    pub(crate) fn awaited_frontiers(&self) -> impl Iterator<Item = &Frontier> {
+        self.pending.awaited_frontiers()
+    }
+}

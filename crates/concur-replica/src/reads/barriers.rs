@@ -1,0 +1,179 @@
+//! Requests read barriers from the protocol, or from a voter if this replica does not vote, and handles the responses.
+
+use super::{BarrierRound, GrantedReads, PendingRead, QUORUM_TIMEOUT_ELECTIONS, Reads, Timestamp};
+use crate::api::Output;
+use crate::context::Context;
+use crate::peers::Peers;
+use crate::replication::Replication;
+use concur_core::{AnyInput, BootCount, Footprint, Frontier, Ordering, ReadId, ReplicaId, ReplicaSet, Time};
+use concur_network::Body;
+use std::time::Duration;
+
+/// The maximum number of barriers in flight. Later reads share the next barrier.
+const BARRIERS_IN_FLIGHT_MAX: usize = 2;
+/// The maximum number of barriers that this replica requests on behalf of non-voters.
+const REMOTE_BARRIERS_MAX: usize = 1024;
+
+impl Reads {
+    /// Requests a barrier for the waiting reads.
+    pub(crate) fn request_barrier(&mut self, peers: &Peers, replication: &mut Replication, cx: &Context, out: &mut Output) {
+        if cx.lifecycle.is_changing_epoch() {
+            return;
+        }
+        let now = cx.now;
+        if self.startup_gate.as_ref().is_some_and(|gate| gate.quorum_deadline.is_some() && !gate.is_probing && gate.probe_at <= now) {
+            self.probe_quorum();
+        }
+        let overdue: Vec<ReadId> = self.rounds.iter().filter(|(_, round)| round.retry_at <= now).map(|(&id, _)| id).collect();
+        for id in overdue {
+            // Each request gets a new id, so that a late response to an old request never serves later reads.
+            let round = self.rounds.remove(&id).expect("the round was found above");
+            self.waiting.extend(round.reads);
+        }
+        if self.waiting.is_empty() || self.rounds.len() >= BARRIERS_IN_FLIGHT_MAX {
+            return;
+        }
+        let reads = std::mem::take(&mut self.waiting);
+        let id = self.allocate_id(cx.settings.boot);
+        let footprint = barrier_footprint(&reads, cx);
+        let requested = (footprint == Footprint::Everything).then(|| Timestamp::now(cx));
+        self.rounds
+            .insert(id, BarrierRound { reads, requested_at: requested, retry_at: now + cx.settings.config.election, was_rejected: false });
+        if cx.lifecycle.is_voter() {
+            return replication.push_input(AnyInput::Read { id, footprint });
+        }
+        // A non-voter sends the request to the voters, round robin.
+        let requested = peers.live_or_all(cx.settings.config.others(), cx);
+        if let Some(to) = requested.iter().nth(id.number as usize % requested.len().max(1)) {
+            cx.send_body(ReplicaSet::one(to), false, Body::BarrierRequest { id, footprint }, out);
+        }
+    }
+
+    /// Handles a non-voter's request for a barrier.
+    pub(crate) fn handle_barrier_request(
+        &mut self,
+        from: ReplicaId,
+        remote_id: ReadId,
+        footprint: Footprint,
+        replication: &mut Replication,
+        cx: &Context,
+        out: &mut Output,
+    ) {
+        if !cx.lifecycle.is_voter() || self.remote.len() >= REMOTE_BARRIERS_MAX {
+            return send_barrier_response(from, remote_id, None, cx, out);
+        }
+        let id = self.allocate_id(cx.settings.boot);
+        self.remote.insert(id, (from, remote_id, cx.now + cx.settings.config.election * 2));
+        replication.push_input(AnyInput::Read { id, footprint });
+    }
+
+    /// Handles the protocol's barrier, for local reads or for the member that requested it.
+    pub(crate) fn handle_barrier_granted(&mut self, id: ReadId, frontier: Frontier, cx: &Context, out: &mut Output) {
+        match self.remote.remove(&id) {
+            Some((requester, remote_id, _)) => send_barrier_response(requester, remote_id, Some(frontier), cx, out),
+            None => self.record_grant(id, frontier, cx.now, cx.settings.config.election),
+        }
+    }
+
+    /// Handles the protocol's rejection of a barrier request.
+    pub(crate) fn handle_barrier_rejected(&mut self, id: ReadId, replication: &mut Replication, cx: &Context, out: &mut Output) {
+        match self.remote.remove(&id) {
+            Some((requester, remote_id, _)) => send_barrier_response(requester, remote_id, None, cx, out),
+            None => {
+                replication.record_unanswered(cx.now);
+                self.record_rejection(id, cx.now + cx.settings.config.heartbeat.max(cx.leader_poll_interval()));
+            }
+        }
+    }
+
+    /// Handles a voter's response to a barrier request. A barrier of another epoch is unusable.
+    pub(crate) fn handle_barrier_response(&mut self, id: ReadId, frontier: Option<Frontier>, cx: &Context) {
+        match frontier.filter(|frontier| frontier.epoch == cx.epoch()) {
+            Some(frontier) => self.record_grant(id, frontier, cx.now, cx.settings.config.election),
+            None => self.record_remote_rejection(id, cx.now + cx.leader_poll_interval()),
+        }
+    }
+
+    /// Retries the rejected rounds, because the protocol may have a barrier now.
+    pub(crate) fn retry_rejected(&mut self, now: Time) {
+        for round in self.rounds.values_mut().filter(|round| round.was_rejected) {
+            round.retry_at = round.retry_at.min(now);
+        }
+    }
+
+    pub(crate) fn leave_epoch(&mut self, cx: &Context, out: &mut Output) {
+        if self.invalidate_barriers() {
+            out.notes.push(("read barrier invalidated by a reconfiguration", None));
+        }
+        for (to, id) in self.take_remote() {
+            send_barrier_response(to, id, None, cx, out);
+        }
+    }
+
+    /// Requeues all reads for a new barrier at an epoch change, because old barriers may include discarded instances. Returns whether any
+    /// read was requeued.
+    fn invalidate_barriers(&mut self) -> bool {
+        let rounds = std::mem::take(&mut self.rounds).into_values().map(|round| round.reads);
+        let granted = std::mem::take(&mut self.granted).into_iter().map(|granted| granted.reads);
+        let before = self.waiting.len();
+        self.waiting.extend(rounds.chain(granted).flatten());
+        if let Some(gate) = &mut self.startup_gate {
+            gate.is_probing = gate.quorum_deadline.is_some();
+        }
+        self.waiting.len() > before
+    }
+
+    /// Removes and returns the barrier requests of other members.
+    fn take_remote(&mut self) -> Vec<(ReplicaId, ReadId)> {
+        std::mem::take(&mut self.remote).into_values().map(|(requester, id, _)| (requester, id)).collect()
+    }
+
+    fn allocate_id(&mut self, boot: BootCount) -> ReadId {
+        self.next_number += 1;
+        ReadId { boot, number: self.next_number - 1 }
+    }
+
+    /// Records the frontier at which a round of reads may be served.
+    fn record_grant(&mut self, id: ReadId, frontier: Frontier, now: Time, election: Duration) {
+        let Some(round) = self.rounds.remove(&id) else { return };
+        if let Some(gate) = &mut self.startup_gate
+            && round.reads.iter().any(|read| read.token.is_none())
+        {
+            (gate.is_probing, gate.probe_at, gate.quorum_deadline) =
+                (false, now + election, Some(now + election * QUORUM_TIMEOUT_ELECTIONS));
+        }
+        self.granted.push(GrantedReads { frontier, reads: round.reads, requested_at: round.requested_at });
+    }
+
+    /// Records that the protocol has no barrier for these reads yet. The request is retried when that may have changed, at `retry_at` at
+    /// the latest.
+    fn record_rejection(&mut self, id: ReadId, retry_at: Time) {
+        if let Some(round) = self.rounds.get_mut(&id) {
+            round.retry_at = round.retry_at.min(retry_at);
+            round.was_rejected = true;
+        }
+    }
+
+    /// Records that a peer could not supply a barrier. Another peer is tried at `retry_at`.
+    fn record_remote_rejection(&mut self, id: ReadId, retry_at: Time) {
+        if let Some(round) = self.rounds.get_mut(&id) {
+            round.retry_at = round.retry_at.min(retry_at);
+        }
+    }
+}
+
+fn send_barrier_response(to: ReplicaId, id: ReadId, frontier: Option<Frontier>, cx: &Context, out: &mut Output) {
+    cx.send_body(ReplicaSet::one(to), false, Body::BarrierResponse { id, frontier }, out);
+}
+
+fn barrier_footprint(reads: &[PendingRead], cx: &Context) -> Footprint {
+    if cx.settings.order == Ordering::Total {
+        return Footprint::Everything;
+    }
+    let mut footprint = Footprint::NOTHING;
+    for read in reads {
+        footprint.join(read.footprint.clone());
+    }
+    footprint.normalise();
+    footprint
+}

@@ -1,0 +1,216 @@
+//! Admission: the replica dispatches each offered event to the part that handles it.
+
+use super::Replica;
+use crate::api::{Event, Output, Refused, Request, Token};
+use crate::batch_item::Item;
+use crate::peers::progress::ReportOutcome;
+use crate::proposer::command_queue::QueuedCommand;
+use crate::reads::{PendingRead, reject_read};
+use crate::snapshot::sender::ChunkRequest;
+use bytes::Bytes;
+use concur_core::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, REPLICAS_MAX, Refusal, ReplicaId, Span, StateMachine};
+use concur_execution::Consistency;
+use concur_network::{Body, EncodedChunk, Envelope};
+
+impl<M: StateMachine> Replica<M> {
+    /// Handles all offered events.
+    pub(super) fn process_inbox(&mut self, out: &mut Output) {
+        self.inbox.reset_message_count(&self.cx, out);
+        while let Some(event) = self.inbox.pop() {
+            match event {
+                Event::Request { request: Request::Read { .. }, .. } if self.is_applying() => self.inbox.defer(event, &self.cx, out),
+                Event::Request { token, request } => self.handle_request(token, request, out),
+                Event::Message { from, bytes } => self.handle_message(from, &bytes, out),
+                Event::Durable(ticket) => self.replication.handle_durable(ticket, &self.cx, out),
+                Event::Stored(frontier) => self.handle_stored(frontier, out),
+                Event::Peer(id, health) => self.handle_peer_health(id, health, out),
+                Event::Level(id, level) => self.peers.record_level(id, level),
+                Event::View(view, part) => self.snapshots.sender.handle_view_part(view, part, &self.cx, out),
+                Event::Leave => {
+                    self.cx.stopping = true;
+                    self.reads.reject_held_reads(out);
+                    self.proposer.reject_blocked_commands(out);
+                    self.replication.push_input(AnyInput::Leave);
+                }
+            }
+        }
+    }
+
+    fn handle_request(&mut self, token: Token, request: Request, out: &mut Output) {
+        if self.cx.stopping {
+            return out.replies.push((token, Err(Refused::Stopping)));
+        }
+        match request {
+            Request::Command { session, body, timeout } => {
+                let deadline = self.cx.now + timeout;
+                self.proposer.enqueue_command(QueuedCommand::new(Some(token), Item::Apply { session, body }, deadline), &self.cx, out);
+            }
+            Request::CommandAfter { after, session, body, timeout } => {
+                let command = QueuedCommand::new(Some(token), Item::Apply { session, body }, self.cx.now + timeout);
+                self.proposer.enqueue_command_after(after, command, &self.cx, out);
+            }
+            Request::OpenSession { session, timeout } => {
+                let deadline = self.cx.now + timeout;
+                self.proposer.enqueue_command(QueuedCommand::new(Some(token), Item::OpenSession { session }, deadline), &self.cx, out);
+            }
+            Request::Read { consistency, footprint, query, timeout } => {
+                let read = PendingRead { token: Some(token), footprint, query, deadline: self.cx.now + timeout };
+                match consistency {
+                    Consistency::Eventual => self.reads.handle_eventual_read(read, &self.state, &self.cx, out),
+                    Consistency::After(frontier) => self.reads.handle_read_after(frontier, read, &self.state, &self.cx, out),
+                    Consistency::Bounded(age) => self.reads.handle_bounded_read(age, read, &self.state, &self.cx, out),
+                    Consistency::Strong => self.handle_strong_read(read, out),
+                }
+            }
+            Request::Change { change, timeout } => {
+                let (membership, mut parts) = self.split_membership();
+                membership.handle_change_request(token, change, timeout, &mut parts, out);
+            }
+        }
+    }
+
+    fn handle_strong_read(&mut self, read: PendingRead, out: &mut Output) {
+        if self.cx.lifecycle.is_empty() {
+            return reject_read(read, Refused::Busy, out); // This replica has no state yet.
+        }
+        if self.cx.settings.order == Ordering::Partial && !is_single_key(&read.footprint) {
+            // A barrier or a local read is linearizable only for a single key. A multi-key read is committed like a command.
+            let Some(body) = read.query else {
+                return reject_read(read, Refused::NeedsQuery, out);
+            };
+            let command = QueuedCommand::new(read.token, Item::Query { body }, read.deadline);
+            return self.proposer.enqueue_command(QueuedCommand { footprint: Some(Box::new(read.footprint)), ..command }, &self.cx, out);
+        }
+        self.reads.enqueue_read(read, &self.cx, out);
+    }
+
+    fn handle_message(&mut self, from: ReplicaId, bytes: &Bytes, out: &mut Output) {
+        if from == self.cx.me() {
+            // A replica never sends to itself over a link. An envelope that claims to be its own has bypassed the durability wait.
+            return out.notes.push(("envelope from self dropped", None));
+        }
+        if let Some(chunk) = EncodedChunk::decode(bytes, self.cx.settings.config.group) {
+            self.peers.record_contact(from, &self.cx);
+            return if self.is_applying() {
+                self.inbox.defer(Event::Message { from, bytes: bytes.clone() }, &self.cx, out)
+            } else {
+                self.receive_snapshot_chunk(from, chunk, out)
+            };
+        }
+        let Ok(envelope) = Envelope::decode(bytes) else {
+            return out.notes.push(("malformed envelope dropped", None));
+        };
+        if envelope.group != self.cx.settings.config.group {
+            return out.notes.push(("envelope of another group dropped", None));
+        }
+        self.peers.record_contact(from, &self.cx);
+        let epoch = envelope.epoch;
+        match envelope.body {
+            Body::SnapshotChunk(_) | Body::SnapshotRequest { .. } | Body::Feed(_) if self.is_applying() => {
+                self.inbox.defer(Event::Message { from, bytes: bytes.clone() }, &self.cx, out);
+            }
+            // These messages describe replica state rather than decisions, so they are valid in every epoch.
+            Body::Progress { executed, stored, incarnation } => self.handle_progress(from, executed, stored, incarnation, out),
+            Body::Term { term } => self.membership.terms.handle_term(term),
+            Body::NoDurableState { incarnation } => self.peers.handle_no_durable_state(from, incarnation, &self.cx),
+            Body::SnapshotRequest { transfer, chunk } => {
+                let request = ChunkRequest { from, transfer, chunk };
+                self.snapshots.sender.handle_request(request, &self.state.sequencer, &self.feed.sender, &mut self.cx, out)
+            }
+            Body::SnapshotChunk(chunk) => self.receive_snapshot_chunk(from, chunk.into(), out),
+            Body::SnapshotGone { transfer } => self.snapshots.receiver.handle_snapshot_gone(from, transfer, &self.peers, &self.cx, out),
+            Body::FeedRequest { frontier, is_start } => self.feed.sender.handle_request(from, frontier, is_start, &self.cx, out),
+            Body::Feed(feed) => self.handle_feed(from, feed, out),
+            Body::FeedGone {} => self.handle_feed_gone(from, out),
+            // A barrier's frontier carries its own epoch.
+            Body::BarrierResponse { id, frontier } => self.reads.handle_barrier_response(id, frontier, &self.cx),
+            body if epoch == self.cx.epoch() && !self.cx.lifecycle.is_changing_epoch() => {
+                self.handle_current_epoch_message(from, body, out)
+            }
+            body if epoch >= self.cx.epoch() => self.buffer_future_message(from, epoch, body, out),
+            // The sender is in an earlier epoch: report this replica's progress to it.
+            _ => {
+                out.notes.push(("message of an earlier epoch", None));
+                self.peers.send_progress_to(from, &self.state.sequencer, &self.storage, &self.cx, out);
+            }
+        }
+    }
+
+    /// Handles a message about decisions of this replica's epoch.
+    pub(super) fn handle_current_epoch_message(&mut self, from: ReplicaId, body: Body, out: &mut Output) {
+        match body {
+            Body::Protocol(message) => self.replication.push_input(AnyInput::Receive { from, message }),
+            Body::Forward(value) => self.proposer.handle_forward(from, value, &self.state.executed, &mut self.replication, &self.cx, out),
+            Body::ForwardRejected { id, leader, busy } => {
+                let reason = if busy { Refusal::Busy } else { Refusal::Redirect(leader) };
+                self.proposer.handle_forward_rejected(id, reason, &self.peers, &mut self.replication, &self.cx, out)
+            }
+            Body::BarrierRequest { id, footprint } => {
+                self.reads.handle_barrier_request(from, id, footprint, &mut self.replication, &self.cx, out)
+            }
+            _ => unreachable!("handled by the caller"),
+        }
+    }
+
+    /// Buffers a message of an epoch that this replica has not entered yet.
+    fn buffer_future_message(&mut self, from: ReplicaId, epoch: Epoch, body: Body, out: &mut Output) {
+        if !matches!(body, Body::ForwardRejected { .. }) {
+            self.membership.future_messages.push(from, epoch, body);
+        }
+        self.observe_epoch(from, epoch, out);
+    }
+
+    /// Handles a member's progress report.
+    fn handle_progress(&mut self, from: ReplicaId, executed: Frontier, stored: Frontier, incarnation: u64, out: &mut Output) {
+        if stored.lanes.len().max(executed.lanes.len()) > REPLICAS_MAX {
+            return;
+        }
+        let (epoch, peer_epoch) = (self.cx.epoch(), executed.epoch);
+        self.snapshots.sender.close_if_stored(from, &stored);
+        let is_member = |id| self.cx.settings.configuration.member(id).is_some();
+        // A removed member stops once it learns that the others have stored this epoch.
+        let was_removed = peer_epoch == epoch && !is_member(from) && is_member(self.cx.me());
+        if peer_epoch < epoch || was_removed {
+            self.peers.send_progress_to(from, &self.state.sequencer, &self.storage, &self.cx, out);
+        }
+        let outcome = self.peers.record_report(from, executed, stored, incarnation, &mut self.replication, &self.cx);
+        if outcome != ReportOutcome::Stale {
+            self.observe_epoch(from, peer_epoch, out);
+        }
+        if outcome == ReportOutcome::Recorded {
+            self.advance_floor();
+        }
+    }
+
+    fn handle_peer_health(&mut self, id: ReplicaId, health: Health, out: &mut Output) {
+        if self.cx.settings.config.voters().contains(id) {
+            self.replication.push_input(AnyInput::Peer(id, health));
+        }
+        self.peers.record_health(id, health);
+        if health == Health::Down {
+            self.proposer.handle_peer_down(id, &self.cx);
+        }
+        if health == Health::Up {
+            self.membership.terms.share_now(&self.cx, out);
+        }
+    }
+
+    /// Handles the engine's report that the state up to `frontier` is durable.
+    fn handle_stored(&mut self, frontier: Frontier, out: &mut Output) {
+        self.storage.record_stored(&frontier);
+        if self.cx.lifecycle.has_no_durable_state() {
+            self.peers.expedite_report(self.cx.now);
+        }
+        self.snapshots.receiver.notify_if_stored(self.storage.stored(), &mut self.replication, &self.cx);
+        self.begin_epoch(out);
+        self.advance_floor();
+    }
+}
+
+/// Whether a read touches a single key.
+fn is_single_key(footprint: &Footprint) -> bool {
+    match footprint {
+        Footprint::Everything => false,
+        Footprint::Spans { reads, writes } => writes.is_empty() && matches!(reads[..], [Span::Key(_)]),
+    }
+}

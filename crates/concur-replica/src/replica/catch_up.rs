@@ -1,0 +1,137 @@
+//! Catching up: the replica applies the entries of a feed, or replaces its state with a snapshot.
+
+use super::Replica;
+use crate::api::{InstalledSnapshot, Output};
+use crate::snapshot::receiver::ReceivedSnapshot;
+use concur_core::{Epoch, Frontier, Ordering, ReplicaId, StateMachine, Value};
+use concur_execution::{NextDecision, Sequencer};
+use concur_network::{EncodedChunk, Feed, FeedEntry};
+
+/// A learner that receives this many batches in one part is catching up. It reports its progress immediately, because its promotion may
+/// depend on it.
+const CATCH_UP_BATCHES_MIN: usize = 256;
+
+impl<M: StateMachine> Replica<M> {
+    /// Records a member's epoch, and follows the member if that epoch is later than this voter's.
+    pub(super) fn observe_epoch(&mut self, from: ReplicaId, epoch: Epoch, out: &mut Output) {
+        let group = self.peers.view(&self.state.sequencer, &self.cx);
+        self.feed.receiver.observe_epoch(from, epoch, self.snapshots.receiver.is_active(), group, out);
+    }
+
+    pub(super) fn handle_feed_gone(&mut self, from: ReplicaId, out: &mut Output) {
+        if self.feed.receiver.handle_feed_gone(from, &self.cx) {
+            self.fetch_snapshot(from, None, out);
+        }
+    }
+
+    /// Handles a feed part, followed by any out-of-order parts that it unblocks.
+    pub(super) fn handle_feed(&mut self, from: ReplicaId, feed: Feed, out: &mut Output) {
+        self.process_feed_part(from, feed, out);
+        while let Some(next) = self.feed.receiver.take_next_part() {
+            self.process_feed_part(from, next, out);
+        }
+    }
+
+    fn process_feed_part(&mut self, from: ReplicaId, feed: Feed, out: &mut Output) {
+        let Some(entries) = self.feed.receiver.accept_part(from, feed, &self.state.sequencer, &self.cx, out) else { return };
+        if !self.cx.lifecycle.is_voter() {
+            let is_catching_up = entries.iter().filter(|entry| !entry.value.is_noop()).count() >= CATCH_UP_BATCHES_MIN;
+            self.apply_feed_entries(entries, out);
+            if is_catching_up {
+                self.broadcast_progress(self.cx.other_members(), out);
+            }
+        } else if self.feed.receiver.buffer_entries(entries, &self.cx) {
+            self.apply_feed_through_reconfig(from, out);
+        } else if self.feed.receiver.is_buffer_full() {
+            self.fall_back_to_snapshot(from, out);
+        }
+    }
+
+    /// Applies a voter's buffered feed through the reconfiguration entry, and enters the next epoch.
+    fn apply_feed_through_reconfig(&mut self, from: ReplicaId, out: &mut Output) {
+        if !self.feed.receiver.buffer_reaches_reconfig(&self.state.sequencer, &self.cx) {
+            out.notes.push(("invalid feed dropped", None));
+            return self.fall_back_to_snapshot(from, out);
+        }
+        out.notes.push(("reconfiguration applied from the feed", None));
+        let gathered = self.feed.receiver.take_buffered();
+        self.append_noops_to_feed();
+        // The rest of this epoch is applied in the source's order, because this replica no longer decides anything in it.
+        self.state.sequencer = Sequencer::follower(self.state.sequencer.mark());
+        self.apply_feed_entries(gathered, out);
+        assert!(self.cx.lifecycle.is_changing_epoch(), "the buffered entries must include the reconfiguration entry");
+    }
+
+    /// Applies new entries in the source's order, until this replica's own protocol takes over.
+    fn apply_feed_entries(&mut self, entries: Vec<FeedEntry>, out: &mut Output) {
+        let is_total_order = self.cx.settings.strategy.traits.order == Ordering::Total;
+        let mut made_progress = false;
+        for FeedEntry { epoch, run, value, order } in entries {
+            let instance = run.first;
+            if epoch < self.cx.epoch() || (epoch == self.cx.epoch() && self.state.sequencer.contains(instance)) {
+                continue;
+            }
+            // Stop if this replica votes in the later epoch, or if the source sent its entries in an invalid order.
+            let has_gap = is_total_order && epoch == self.cx.epoch() && instance.number != self.state.sequencer.applied_count();
+            let is_invalid_reconfig = matches!(&value, Value::Seal(reconfig) if !self.cx.is_valid_reconfig(reconfig));
+            if epoch > self.cx.epoch() || self.cx.lifecycle.is_changing_epoch() || self.is_applying() || has_gap || is_invalid_reconfig {
+                self.feed.receiver.record_gap();
+                break;
+            }
+            made_progress = true;
+            self.state.sequencer.record_applied(instance, order.clone());
+            self.apply_decision(NextDecision { instance, value, order }, out);
+            // A voter has discarded its own sequencer, so it must reach the reconfiguration entry in this step.
+            while self.cx.lifecycle.is_voter() && self.is_applying() {
+                self.resume_long_command(out);
+            }
+        }
+        if made_progress {
+            self.feed.receiver.record_progress(self.cx.now);
+            out.notes.push(("feed applied", None));
+        }
+    }
+
+    fn fall_back_to_snapshot(&mut self, from: ReplicaId, out: &mut Output) {
+        self.feed.receiver.drop_buffered();
+        self.fetch_snapshot(from, None, out);
+    }
+
+    pub(super) fn fetch_snapshot(&mut self, from: ReplicaId, frontier: Option<&Frontier>, out: &mut Output) {
+        self.snapshots.receiver.fetch(from, frontier, self.peers.view(&self.state.sequencer, &self.cx), out);
+    }
+
+    /// Handles a snapshot chunk, and installs the snapshot once it is complete.
+    pub(super) fn receive_snapshot_chunk(&mut self, from: ReplicaId, chunk: EncodedChunk, out: &mut Output) {
+        let group = self.peers.view(&self.state.sequencer, &self.cx);
+        if let Some(snapshot) = self.snapshots.receiver.handle_chunk(from, chunk, &self.state.machine, group, out) {
+            self.install_snapshot(snapshot, out);
+        }
+    }
+
+    /// Replaces the state with a snapshot.
+    fn install_snapshot(&mut self, snapshot: ReceivedSnapshot<M>, out: &mut Output) {
+        let ReceivedSnapshot { mark, configuration, executed, machine, entries } = snapshot;
+        if machine.finish(&mut self.state.machine).is_err() {
+            return out.notes.push(("malformed snapshot dropped", None));
+        }
+        // The whole snapshot goes to the engine, and supersedes all earlier changes.
+        self.storage.record_flush(&self.state.machine.changes());
+        out.write_batch = None;
+        self.state.executed = executed;
+        self.time.reset_after_snapshot(self.cx.now);
+        out.notes.push(("state installed", None));
+        out.state_changed = true;
+        out.install = Some(InstalledSnapshot { mark: mark.clone(), entries });
+        self.proposer.fail_batches_in_snapshot(&self.state.executed, out);
+        self.feed.sender.restart(mark.frontier.clone());
+        if mark.frontier.epoch > self.cx.epoch() || self.cx.lifecycle.is_empty() {
+            out.notes.push(("snapshot of a later epoch installed", None));
+            return self.switch_epoch(configuration, mark, false, out);
+        }
+        self.state.sequencer.install(&mark);
+        self.applier.recheck_missing_instances();
+        self.feed.receiver.restart(self.cx.now);
+        self.snapshots.receiver.record_install(mark);
+    }
+}

@@ -1,0 +1,210 @@
+//! The queries and controls that a driver uses between steps.
+
+use super::Replica;
+use crate::api::{MemberState, Settings, Status, WriteBatch};
+use crate::applied_state::stamp;
+use crate::stored_state::MachineStoredState;
+use bytes::Bytes;
+use concur_core::{Change, Inspection, Loader, Mark, Records, ReplicaSet, StateMachine, StoredState, Wire};
+use concur_execution::{Level, Stamp};
+use std::sync::Arc;
+
+impl<M: StateMachine> Replica<M> {
+    /// This replica's status.
+    pub fn status(&self) -> Status {
+        Status {
+            protocol: self.cx.inspect(),
+            executed: self.state.sequencer.frontier(),
+            stored: self.storage.stored().clone(),
+            peers: self.peers.view(&self.state.sequencer, &self.cx).peer_status(),
+            pending_commands: self.proposer.pending_commands(),
+            batches_in_flight: self.proposer.batches_in_flight(),
+            unexecuted: self.state.sequencer.waiting(),
+            fetching: self.snapshots.receiver.is_active(),
+            configuration: self.cx.settings.configuration.clone(),
+            role: self.cx.member_state(),
+            follows: self.feed.receiver.source(),
+            change: self.proposer.pending_change(),
+            pending_leader_transfer: self
+                .membership
+                .pending_leader_transfer(self.peers.view(&self.state.sequencer, &self.cx), &self.proposer),
+            epoch_change_duration: self.membership.epoch_change_duration(),
+        }
+    }
+
+    /// The protocol's view of its state; empty if the replica is not a voter.
+    pub fn inspect(&self) -> Inspection {
+        self.cx.inspect()
+    }
+
+    /// This replica's state as a member of the group.
+    pub fn role(&self) -> MemberState {
+        self.cx.member_state()
+    }
+
+    /// The replica's settings.
+    pub fn settings(&self) -> &Settings {
+        &self.cx.settings
+    }
+
+    /// The term to report to clients.
+    pub fn term(&self) -> u64 {
+        self.membership.terms.current(&self.cx)
+    }
+
+    /// The number of uncommitted batches from this replica's clients.
+    pub fn batches_in_flight(&self) -> usize {
+        self.proposer.batches_in_flight()
+    }
+
+    /// Whether serializable reads are held, because the replica has just started and is probing for a quorum or catching up.
+    pub fn is_holding_reads(&self) -> bool {
+        self.reads.is_holding(&self.cx)
+    }
+
+    /// Whether this replica proposed the last tick, so that it is the first to see a deadline pass.
+    pub fn is_timekeeper(&self) -> bool {
+        self.time.is_timekeeper(&self.cx)
+    }
+
+    /// The members that have been silent for an election timeout longer than a live member can be. Their connections may still be open.
+    pub fn unresponsive(&self) -> ReplicaSet {
+        self.peers.unresponsive(&self.cx)
+    }
+
+    /// Whether this replica was removed and is no longer needed: a quorum of the remaining voters has stored the current epoch. Until then
+    /// it may be the only member that knows of the decision.
+    pub fn is_released(&self) -> bool {
+        let configuration = &self.cx.settings.configuration;
+        let entered = || self.peers.members_that_stored(configuration.epoch);
+        configuration.member(self.cx.me()).is_none() && configuration.quorum_error(&self.cx.settings.strategy, entered()).is_none()
+    }
+
+    /// Reports that another founding member has derived a different cluster id. The voters then agree on one configuration.
+    pub fn confirm_configuration(&mut self) {
+        self.membership.request_confirmation();
+    }
+}
+
+/// The applied state.
+impl<M: StateMachine> Replica<M> {
+    /// The state machine, for reads that the replica has allowed.
+    pub fn machine(&self) -> &M {
+        &self.state.machine
+    }
+
+    /// Whether the replica has a state. A joining member has none until its first snapshot.
+    pub fn has_state(&self) -> bool {
+        !self.cx.lifecycle.is_empty()
+    }
+
+    /// Whether a command is partly applied. Until it is complete, the driver must not read the [state machine](Self::machine) for clients.
+    pub fn is_applying(&self) -> bool {
+        self.applier.is_applying()
+    }
+
+    /// The applied position.
+    pub fn mark(&self) -> Mark<Bytes> {
+        self.state.sequencer.mark()
+    }
+
+    /// The encoded mark, and all state entries at that mark in the engine's form.
+    pub fn snapshot(&self) -> (Bytes, Vec<(Bytes, Bytes)>) {
+        (self.state.sequencer.mark().to_bytes(), self.state.entries(&self.cx))
+    }
+
+    /// The stamp for a reply that touches no state.
+    pub fn stamp_now(&self) -> Stamp {
+        stamp(Level::Eventual, &self.state.sequencer, &self.cx)
+    }
+
+    /// A hash of the applied state and of the table of applied batches. Replicas with equal frontiers have equal digests.
+    pub fn digest(&self) -> u64 {
+        self.state.machine.digest().rotate_left(1) ^ self.state.executed.digest()
+    }
+}
+
+/// The log and the engine.
+impl<M: StateMachine> Replica<M> {
+    /// The protocol records that recovery still needs. Once they are written as a checkpoint, the log before it can be truncated.
+    pub fn checkpoint(&self) -> Vec<Bytes> {
+        self.checkpoint_lazily().collect()
+    }
+
+    /// Like [`checkpoint`](Self::checkpoint), but encodes the records lazily.
+    pub fn checkpoint_lazily(&self) -> Records {
+        self.cx.lifecycle.records()
+    }
+
+    /// Whether the engine may use the packed format for this replica's state.
+    pub fn can_use_packed_format(&self) -> bool {
+        self.has_state() && self.cx.settings.configuration.level >= concur_peers::PACKED_FORMAT_LEVEL
+    }
+
+    /// Gives the state machine read access to its stored state. Call it after each [`install`](crate::Output::install).
+    pub fn attach_stored_state(&mut self, state: Arc<dyn StoredState>) {
+        self.state.machine.stored_in(Arc::new(MachineStoredState(state)));
+    }
+
+    /// See [`StateMachine::index_changes`]. Call it after the writes of the last step.
+    pub fn index_changes(&mut self) -> Vec<Change> {
+        if self.storage.has_unflushed() { Vec::new() } else { self.state.machine.index_changes() }
+    }
+
+    /// Takes the changes that no step has emitted. Call it after the writes of the last step. If the machine [reports its full
+    /// state](Self::reports_full_state), this scans the whole state, so wait until the engine has capacity.
+    pub fn take_unflushed(&mut self) -> Option<WriteBatch> {
+        let applied_bytes = self.feed.sender.applied_bytes();
+        (self.storage.has_unflushed() && !self.is_applying())
+            .then(|| self.storage.build_write_batch(applied_bytes, &mut self.state, &self.cx))
+    }
+
+    /// Whether the state machine reports its full state instead of incremental changes.
+    pub fn reports_full_state(&self) -> bool {
+        self.storage.reports_full_state()
+    }
+
+    /// Reports whether the engine is waiting for disk space. While it waits, this replica proposes no reconfiguration: a replica cannot
+    /// vote in an epoch whose start is not durable, and members with the same data fill their disks at about the same time.
+    pub fn set_engine_out_of_space(&mut self, out_of_space: bool) {
+        self.storage.set_engine_out_of_space(out_of_space);
+    }
+
+    /// Reports whether the engine is still verifying its file. It cannot start an epoch meanwhile, so this replica proposes no
+    /// reconfiguration, and does not count as caught up for another member's.
+    pub fn set_engine_verifying(&mut self, verifying: bool) {
+        if self.storage.is_engine_verifying() != verifying {
+            self.storage.set_engine_verifying(verifying);
+            self.peers.expedite_report(self.cx.now);
+        }
+    }
+}
+
+/// Snapshot transfers.
+impl<M: StateMachine> Replica<M> {
+    /// Whether a snapshot is being fetched. The engine keeps the staged chunks while it is.
+    pub fn is_fetching(&self) -> bool {
+        self.snapshots.receiver.is_fetching()
+    }
+
+    /// Pauses or resumes the snapshot fetch, as backpressure from the driver's writes.
+    pub fn set_fetch_paused(&mut self, paused: bool) {
+        self.snapshots.receiver.set_paused(paused, &self.cx);
+    }
+
+    /// Overrides [`StateMachine::loader`] for snapshots, for example to load them on another thread.
+    pub fn set_loader(&mut self, loader: fn(&M) -> Box<dyn Loader<M>>) {
+        self.snapshots.receiver.set_loader(loader);
+    }
+
+    /// Gives the snapshot loader read access to the staged snapshot. Call it after the first
+    /// [part](crate::Output::snapshot_parts).
+    pub fn attach_staged_snapshot(&mut self, state: Arc<dyn StoredState>) {
+        self.snapshots.receiver.attach_staged_snapshot(state);
+    }
+
+    /// Whether a view is still being sent. The driver closes all other views.
+    pub fn needs_view(&self, view: u64) -> bool {
+        self.snapshots.sender.needs_view(view)
+    }
+}

@@ -1,0 +1,48 @@
+//! Housekeeping: periodic work that runs once per heartbeat interval.
+
+use super::Replica;
+use crate::api::Output;
+use concur_core::{ReplicaSet, StateMachine};
+
+impl<M: StateMachine> Replica<M> {
+    /// Expires requests and idle sessions, reports progress, and proposes automatic changes.
+    pub(super) fn run_housekeeping(&mut self, out: &mut Output) {
+        self.snapshots.receiver.request_chunk_if_due(&self.peers, &self.cx, out);
+        self.feed.receiver.request_if_due(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
+        if self.cx.now < self.housekeeping_at {
+            return;
+        }
+        self.housekeeping_at = self.cx.now + self.cx.settings.config.heartbeat;
+        self.proposer.expire_inflight(self.cx.now, out);
+        self.reads.expire(self.cx.now, out);
+        self.proposer.expire_queued(self.cx.now, out);
+        // Instances that reads and commands wait for may have been decided without this replica's knowledge.
+        if self.reads.awaited_frontiers().chain(self.proposer.awaited_frontiers()).next().is_some() {
+            self.applier.recheck_missing_instances();
+        }
+        self.replication.deferred_send.probe_all_voters();
+        self.snapshots.sender.close_idle_views(&self.feed.sender, &self.cx);
+        self.advance_floor();
+        self.time.expire_sessions(&self.state, &mut self.proposer, &self.cx, out);
+        self.peers.sample_progress(&self.state.sequencer, &self.cx);
+        let (membership, mut parts) = self.split_membership();
+        membership.propose_automatic_change(&mut parts, out);
+        membership.transfer_to_preferred_leader(&mut parts, out);
+        let leader = self.cx.inspect().leader;
+        self.time.update_tick_delay(leader, &self.peers, &self.cx);
+        self.proposer.record_leader(leader, &self.cx);
+        self.applier.reconciler.reconcile(&self.state, &self.storage, &self.peers, &mut self.proposer, &self.cx, out);
+        self.membership.terms.share(&self.cx, out);
+        self.peers.report_progress_if_due(&self.state.sequencer, &self.storage, &self.cx, out);
+    }
+
+    /// Sends this replica's progress to these members now.
+    pub(super) fn broadcast_progress(&mut self, to: ReplicaSet, out: &mut Output) {
+        self.peers.broadcast_progress(to, &self.state.sequencer, &self.storage, &self.cx, out);
+    }
+
+    /// Recomputes the truncation point.
+    pub(super) fn advance_floor(&mut self) {
+        self.storage.advance_floor(&self.peers, &self.snapshots.sender, &mut self.replication, &self.cx);
+    }
+}

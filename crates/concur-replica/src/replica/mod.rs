@@ -1,0 +1,143 @@
+//! The replica and its single entry point, [`Replica::step`].
+
+mod admission;
+mod catch_up;
+mod driver_api;
+mod effects;
+mod epoch_change;
+mod execution;
+mod housekeeping;
+mod startup;
+
+use crate::api::{Event, Output};
+use crate::applied_state::AppliedState;
+use crate::applier::{Applier, ApplyParts};
+use crate::context::Context;
+use crate::feed::Feeds;
+use crate::group_time::GroupTime;
+use crate::inbox::Inbox;
+use crate::membership::{ChangeParts, Membership};
+use crate::peers::Peers;
+use crate::proposer::Proposer;
+use crate::reads::Reads;
+use crate::replication::Replication;
+use crate::snapshot::Snapshots;
+use crate::storage::Storage;
+use concur_core::{StateMachine, Time};
+
+/// One member's replica of one group.
+///
+/// Assertions in this crate check that an epoch change leads to exactly the next epoch; that nothing is applied between two epochs; that a
+/// replica proposes one change at a time; that no record counts as durable before it was persisted; and that group time advances only if
+/// every member's release supports it.
+pub struct Replica<M> {
+    cx: Context,
+    state: AppliedState<M>,
+    inbox: Inbox,
+    proposer: Proposer,
+    replication: Replication,
+    applier: Applier,
+    reads: Reads,
+    storage: Storage,
+    peers: Peers,
+    membership: Membership,
+    time: GroupTime,
+    feed: Feeds,
+    snapshots: Snapshots<M>,
+    /// The next time to report progress and to expire requests.
+    housekeeping_at: Time,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Queues an event for the next step. If the inbox is full, messages are dropped, as on a lossy link. The driver must limit the number
+    /// of queued requests.
+    pub fn offer(&mut self, event: Event) {
+        self.inbox.push(event, &self.cx);
+    }
+
+    /// Runs all stages for the events offered so far and the time that has passed. `now` is sampled after the events were taken from their
+    /// queues. `wall_ms` is the wall clock, and becomes the logged time of new proposals. The effects are added to `out`.
+    pub fn step(&mut self, now: Time, wall_ms: u64, out: &mut Output) {
+        self.cx.now = self.cx.now.max(now);
+        self.cx.wall_ms = wall_ms;
+        self.resume_long_command(out);
+        if self.applier.is_deferred() {
+            if self.inbox.sole_durable_ticket().is_some_and(|ticket| ticket > self.replication.durable()) {
+                return self.process_inbox(out);
+            }
+            // Any other event must see the state that it would have seen without the deferral.
+            self.applier.end_deferral();
+            self.execute(out);
+        }
+        if self.cx.lifecycle.is_outdated() {
+            return self.inbox.reject_all_requests(out);
+        }
+        self.process_inbox(out);
+        self.run_housekeeping(out);
+        self.replication.tick_if_due(&self.cx);
+        loop {
+            if self.replication.take_due_retry(self.cx.now) {
+                self.proposer.retry_leaderless(self.cx.now);
+                self.reads.retry_rejected(self.cx.now);
+            }
+            self.execute_or_defer(out);
+            self.time.propose_tick_if_due(&self.state, &self.storage, &mut self.proposer, &self.cx, out);
+            self.proposer.propose(&self.state.machine, &mut self.replication, &self.cx, out);
+            self.reads.request_barrier(&self.peers, &mut self.replication, &self.cx, out);
+            if !self.step_protocol(out) {
+                break;
+            }
+        }
+        if self.cx.lifecycle.is_outdated() {
+            return self.inbox.reject_all_requests(out);
+        }
+        if !self.is_applying() {
+            self.reads.serve_ready(&self.state, &self.cx, out);
+        }
+        self.feed.sender.send_new_entries(&self.cx, out);
+        let applied_bytes = self.feed.sender.applied_bytes();
+        self.storage.flush_changes(self.is_applying(), applied_bytes, &mut self.state, &self.cx, out);
+        self.membership.report_configuration(&self.cx, out);
+    }
+
+    /// The deadline for the next [`Replica::step`], unless an event is offered earlier.
+    pub fn wake_at(&self) -> Time {
+        if self.cx.lifecycle.is_outdated() {
+            return Time(u64::MAX);
+        }
+        if self.applier.is_deferred() || self.is_applying() {
+            return self.cx.now;
+        }
+        // On a busy replica, other events trigger steps that also do the housekeeping. Wait an extra half heartbeat before requesting a
+        // dedicated step.
+        let housekeeping = self.housekeeping_at + self.cx.settings.config.heartbeat / 2;
+        let others = [
+            self.cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()),
+            self.proposer.wake_at(&self.cx),
+            self.reads.wake_at(),
+            self.replication.retry_at(),
+            self.snapshots.receiver.wake_at(),
+            self.feed.receiver.wake_at(&self.cx),
+            self.time.next_tick_at(&self.state, &self.cx),
+        ];
+        others.into_iter().flatten().fold(housekeeping, Time::min)
+    }
+
+    /// The applier, with the other parts that it borrows.
+    fn split_applier(&mut self) -> (&mut Applier, ApplyParts<'_, M>) {
+        (&mut self.applier, ApplyParts { cx: &self.cx, state: &mut self.state, proposer: &mut self.proposer, time: &mut self.time })
+    }
+
+    /// The membership, with the other parts that it borrows to propose a change.
+    fn split_membership(&mut self) -> (&mut Membership, ChangeParts<'_>) {
+        let group = self.peers.view(&self.state.sequencer, &self.cx);
+        let parts = ChangeParts { group, storage: &self.storage, proposer: &mut self.proposer, replication: &mut self.replication };
+        (&mut self.membership, parts)
+    }
+}
+
+impl<M> std::fmt::Debug for Replica<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Replica({} of group {})", self.cx.me(), self.cx.settings.config.group.0)
+    }
+}

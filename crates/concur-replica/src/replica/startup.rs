@@ -1,0 +1,147 @@
+//! Startup: a replica starts empty, or recovers from its log and engine.
+
+use super::Replica;
+use crate::api::{Output, RecoveredState, Settings};
+use crate::applied_state::AppliedState;
+use crate::applier::Applier;
+use crate::context::Context;
+use crate::feed::Feeds;
+use crate::group_time::{GroupTime, enable_group_time};
+use crate::inbox::Inbox;
+use crate::lifecycle::Lifecycle;
+use crate::membership::Membership;
+use crate::peers::Peers;
+use crate::proposer::Proposer;
+use crate::reads::Reads;
+use crate::replication::Replication;
+use crate::snapshot::Snapshots;
+use crate::storage::Storage;
+use crate::stored_state::{MachineStoredState, ReplicaMetadata};
+use bytes::Bytes;
+use concur_core::{AnyBoot, Corrupt, Epoch, Mark, Reader, ReplicaSet, Rng, StateMachine, StoredState, Time, Wire};
+use concur_execution::Sequencer;
+use std::sync::Arc;
+
+impl<M: StateMachine> Replica<M> {
+    /// Starts a replica from the contents of its log and engine, if any. Its initial effects go to `out`.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`] if the log and the stored state are invalid or inconsistent, or need an unsupported feature level or strategy.
+    pub fn start(
+        settings: Settings,
+        recovered: RecoveredState,
+        machine: M,
+        now: Time,
+        wall_ms: u64,
+        rng: Rng,
+        out: &mut Output,
+    ) -> Result<Self, Corrupt> {
+        Self::start_from(settings, recovered, None, machine, now, wall_ms, rng, out)
+    }
+
+    /// Like [`start`](Self::start), for a state that need not fit into memory. If `stored` is given, the state machine resumes from it, and
+    /// `recovered` contains only the replica's own entries ([`read_replica_entries`](crate::read_replica_entries)).
+    #[allow(clippy::too_many_arguments)]
+    pub fn start_from(
+        settings: Settings,
+        recovered: RecoveredState,
+        stored: Option<Arc<dyn StoredState>>,
+        mut machine: M,
+        now: Time,
+        wall_ms: u64,
+        rng: Rng,
+        out: &mut Output,
+    ) -> Result<Self, Corrupt> {
+        let mut settings = settings;
+        let (state, machine_entries) = ReplicaMetadata::read(recovered.state_entries)?;
+        let is_empty = settings.joined_existing && state.mark.is_none();
+        // Within the same epoch, prefer the given configuration: it has the members' current addresses.
+        if let Some(configuration) = state.configuration.filter(|known| known.epoch != settings.config.epoch) {
+            settings.adopt_configuration(configuration)?;
+        }
+        let has_mark = state.mark.is_some();
+        let mark = state.mark.unwrap_or_else(|| Mark::start(settings.config.epoch));
+        if mark.frontier.epoch != settings.config.epoch {
+            return Err(Corrupt::new("the applied state and its configuration are in different epochs"));
+        }
+        let mut storage = Storage::new(mark.frontier.clone());
+        let stored = stored.map(|stored| Arc::new(MachineStoredState(stored)) as Arc<dyn StoredState>);
+        let has_state = stored.as_deref().map_or(Ok(!machine_entries.is_empty()), has_entries)?;
+        if has_state && !has_mark {
+            return Err(Corrupt::new("the stored state has no applied position"));
+        }
+        // A machine with initial content must also load an empty stored state, from which everything was deleted.
+        if has_state || (has_mark && machine.image().next().is_some()) {
+            match &stored {
+                Some(stored) => machine.resume(stored.clone())?,
+                None => machine.load(&mut machine_entries.into_iter())?,
+            }
+            // The engine already has these changes, since the state came from it.
+            storage.record_flush(&machine.changes());
+        }
+        if let Some(stored) = stored {
+            machine.stored_in(stored);
+        }
+        let lifecycle =
+            if is_empty { Lifecycle::Empty } else { Lifecycle::non_voter(settings.configuration.member(settings.config.me).is_some()) };
+        let mut cx = Context { settings, lifecycle, now, wall_ms, stopping: false, rng: Rng::new(rng.clone().next_u64()) };
+        let mut replication = Replication::default();
+        if !is_empty && cx.settings.may_vote() {
+            let (first, fresh) = (cx.settings.configuration.first, cx.settings.is_bootstrap);
+            let boot = AnyBoot { records: recovered.records, mark: mark.clone(), first, fresh, boot: cx.settings.boot };
+            replication.start_protocol(boot, rng, &mut cx)?;
+        } else {
+            check_records_are_obsolete(&recovered.records, cx.epoch(), is_empty)?;
+        }
+        let sequencer = match cx.lifecycle.is_voter() {
+            true => Sequencer::new(cx.settings.strategy.traits.order, &mark),
+            false => Sequencer::follower(mark.clone()),
+        };
+        let mut replica = Self {
+            state: AppliedState { machine, sequencer, executed: state.executed },
+            inbox: Inbox::default(),
+            proposer: Proposer::default(),
+            replication,
+            applier: Applier::new(now),
+            reads: Reads::new(),
+            storage,
+            peers: Peers::new(&cx),
+            membership: Membership::new(now),
+            time: GroupTime::new(now),
+            feed: Feeds::new(mark.frontier),
+            snapshots: Snapshots::default(),
+            housekeeping_at: now,
+            cx,
+        };
+        enable_group_time(&mut replica.state, &replica.cx);
+        replica.perform_effects(ReplicaSet::EMPTY, out);
+        replica.advance_floor();
+        replica.step(now, wall_ms, out);
+        Ok(replica)
+    }
+}
+
+fn has_entries(stored: &dyn StoredState) -> Result<bool, Corrupt> {
+    let mut found = false;
+    stored.scan_keys(&[], &mut |_| {
+        found = true;
+        false
+    })?;
+    Ok(found)
+}
+
+/// Checks that a replica that starts as a non-voter has only records of finished epochs. An epoch's first record is written only after the
+/// state at its start is durable. An older or missing state was therefore lost or restored, and continuing would break the promises in the
+/// log.
+fn check_records_are_obsolete(records: &[Bytes], epoch: Epoch, is_empty: bool) -> Result<(), Corrupt> {
+    for record in records {
+        if is_empty {
+            return Err(Corrupt::new("the log holds votes, but the applied state is missing"));
+        }
+        if Epoch::get(&mut Reader::new(record.clone()))? >= epoch {
+            return Err(Corrupt::new("the log holds votes of a later epoch than the applied state"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! `Replication` stands between the replica and its protocol. It queues the protocol's inputs, and holds the protocol's messages until the
+//! records that they depend on are durable.
+
+mod deferred_send;
+mod protocol_retry;
+
+use crate::api::Output;
+use crate::context::Context;
+use crate::lifecycle::Lifecycle;
+use bytes::Bytes;
+use concur_core::{AnyBoot, AnyEffect, AnyInput, Corrupt, ReplicaSet, Rng, StartContext, Ticket, Time};
+use concur_network::Body;
+use deferred_send::DeferredSendState;
+use protocol_retry::ProtocolRetry;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The protocol's pending inputs and effects, and the durability of its records.
+#[derive(Default)]
+pub(crate) struct Replication {
+    /// Inputs that the protocol has not handled yet.
+    inputs: VecDeque<AnyInput>,
+    /// Effects that the replica has not performed yet.
+    effects: Vec<AnyEffect>,
+    /// Messages that wait until records are durable.
+    held_messages: BTreeMap<Ticket, Vec<HeldMessage>>,
+    durable: Ticket,
+    /// The number of records that earlier epochs' protocols persisted in this run. The current protocol's tickets are offset by it.
+    ticket_base: u64,
+    retry: ProtocolRetry,
+    pub(crate) deferred_send: DeferredSendState,
+}
+
+/// A message that waits until records are durable.
+#[derive(Debug)]
+pub(crate) struct HeldMessage {
+    pub(crate) to: ReplicaSet,
+    pub(crate) message: Bytes,
+    pub(crate) urgent: bool,
+}
+
+impl Replication {
+    /// Starts the protocol of the current epoch. Its initial effects are queued.
+    pub(crate) fn start_protocol(&mut self, boot: AnyBoot, rng: Rng, cx: &mut Context) -> Result<(), Corrupt> {
+        let start = StartContext { now: cx.now, rng, config: cx.settings.config.clone() };
+        cx.lifecycle = Lifecycle::Voter((cx.settings.strategy.recover)(boot, start, &mut self.effects)?);
+        Ok(())
+    }
+
+    /// Discards the old protocol's inputs, effects and held messages. Call it while that protocol still votes.
+    pub(crate) fn leave_epoch(&mut self, cx: &Context) {
+        self.ticket_base = self.persisted(cx).0;
+        self.held_messages.clear();
+        self.effects.clear();
+        self.inputs.clear();
+    }
+
+    pub(crate) fn push_input(&mut self, input: AnyInput) {
+        self.inputs.push_back(input);
+    }
+
+    pub(crate) fn push_inputs(&mut self, inputs: impl IntoIterator<Item = AnyInput>) {
+        self.inputs.extend(inputs);
+    }
+
+    pub(crate) fn pop_input(&mut self) -> Option<AnyInput> {
+        self.inputs.pop_front()
+    }
+
+    /// Queues a tick if the protocol's timer has expired.
+    pub(crate) fn tick_if_due(&mut self, cx: &Context) {
+        if cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()).is_some_and(|at| at <= cx.now) {
+            self.inputs.push_back(AnyInput::Tick);
+        }
+    }
+
+    /// Passes an input to a voter's protocol, and queues the effects.
+    pub(crate) fn step_protocol(&mut self, input: AnyInput, cx: &mut Context) {
+        if !matches!(input, AnyInput::Submit(_) | AnyInput::Read { .. }) {
+            self.retry.record_input(cx.leader_poll_interval());
+        }
+        if let Some(protocol) = cx.lifecycle.protocol_mut() {
+            protocol.step(cx.now, input, &mut self.effects);
+        }
+    }
+
+    /// Takes the queued effects.
+    pub(crate) fn take_effects(&mut self) -> Vec<AnyEffect> {
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Keeps the drained buffer of [`take_effects`](Self::take_effects) for reuse.
+    pub(crate) fn recycle_effects(&mut self, buffer: Vec<AnyEffect>) {
+        self.effects = buffer;
+    }
+
+    /// Records that the protocol could not serve a batch or a read.
+    pub(crate) fn record_unanswered(&mut self, now: Time) {
+        self.retry.record_failure(now);
+    }
+
+    /// When to retry the requests that the protocol could not serve.
+    pub(crate) fn retry_at(&self) -> Option<Time> {
+        self.retry.retry_at()
+    }
+
+    /// Resets the retry timer if it has expired, and returns whether it has.
+    pub(crate) fn take_due_retry(&mut self, now: Time) -> bool {
+        let is_due = self.retry_at().is_some_and(|at| at <= now);
+        if is_due {
+            self.retry = ProtocolRetry::default();
+        }
+        is_due
+    }
+
+    /// The ticket of the last record that the protocol persisted.
+    pub(crate) fn persisted(&self, cx: &Context) -> Ticket {
+        Ticket(self.ticket_base + cx.lifecycle.protocol().map_or(0, |protocol| protocol.persisted().0))
+    }
+
+    /// The ticket of the last durable record.
+    pub(crate) fn durable(&self) -> Ticket {
+        self.durable
+    }
+
+    /// Sends a message once the current protocol's ticket `after` is durable.
+    pub(crate) fn send_when_durable(&mut self, after: Ticket, held: HeldMessage, cx: &Context, out: &mut Output) {
+        let after = self.to_replica_ticket(after);
+        if after > self.durable {
+            self.held_messages.entry(after).or_default().push(held);
+        } else {
+            self.release_message(held, cx, out);
+        }
+    }
+
+    /// Every record up to `ticket` is durable: sends the messages that were held for them.
+    pub(crate) fn handle_durable(&mut self, ticket: Ticket, cx: &Context, out: &mut Output) {
+        assert!(ticket <= self.persisted(cx), "a record must be persisted before it is durable");
+        self.durable = self.durable.max(ticket);
+        while let Some(entry) = self.held_messages.first_entry() {
+            if *entry.key() > self.durable {
+                return;
+            }
+            for held in entry.remove() {
+                self.release_message(held, cx, out);
+            }
+        }
+    }
+
+    /// Converts a ticket of the current protocol into a replica-wide ticket. Ticket 0 stays 0: it waits for no record.
+    fn to_replica_ticket(&self, after: Ticket) -> Ticket {
+        if after == Ticket(0) { after } else { Ticket(self.ticket_base + after.0) }
+    }
+
+    fn release_message(&mut self, held: HeldMessage, cx: &Context, out: &mut Output) {
+        let HeldMessage { to, message, urgent } = held;
+        let me = cx.me();
+        if to.contains(me) {
+            self.push_input(AnyInput::Receive { from: me, message: message.clone() });
+        }
+        cx.send_body(to.without(me), urgent, Body::Protocol(message), out);
+    }
+}

@@ -1,0 +1,206 @@
+//! The sending side of a snapshot transfer. A replica sends one engine view, in chunks, to a peer that needs truncated entries.
+//!
+//! Chunks are pipelined, and the window grows with each acknowledgement. A request for a chunk acknowledges all earlier chunks. A repeated
+//! request means that the chunk was lost or the peer is slow, and resets the window to one chunk.
+//!
+//! The driver reads the view in the background, a few parts ahead, so no client request waits for it. The view is opened once the engine
+//! holds everything that was applied when the peer's request arrived. Each peer has one view, until it has stored the snapshot durably or
+//! has long been silent. A peer that repeats its request before the first chunk arrives gets the same view, however long that takes.
+//! Entries after the view are not truncated during the transfer.
+
+use crate::api::{OutgoingMessage, Output, ViewPart, ViewRequest};
+use crate::context::Context;
+use crate::feed::sender::FeedSender;
+use concur_core::{Frontier, ReplicaId, ReplicaSet, Time};
+use concur_execution::Sequencer;
+use concur_network::{Body, EncodedChunk};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The minimum number of election timeouts for which an idle view stays open.
+const VIEW_IDLE_ELECTIONS: u32 = 8;
+/// The maximum number of unacknowledged chunks per peer.
+pub(crate) const CHUNKS_IN_FLIGHT_MAX: u64 = 8;
+
+/// The snapshots that are being sent.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotSender {
+    /// The views that are being sent, by peer.
+    sending: BTreeMap<ReplicaId, OutgoingSnapshot>,
+}
+
+/// A peer's request for a chunk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ChunkRequest {
+    pub(crate) from: ReplicaId,
+    /// The transfer id; 0 if the peer knows none yet.
+    pub(crate) transfer: u64,
+    pub(crate) chunk: u64,
+}
+
+/// A snapshot that is being sent to a peer from an engine view.
+#[derive(Debug)]
+struct OutgoingSnapshot {
+    transfer: u64,
+    /// A frontier that the snapshot covers. Later entries are not truncated until the peer has stored this frontier.
+    frontier: Frontier,
+    opened_at: Time,
+    used_at: Time,
+    /// When the first chunk was sent.
+    first_sent_at: Option<Time>,
+    /// The chunk that the peer last requested, which acknowledges all earlier chunks.
+    requested_chunk: u64,
+    /// The next chunk to send.
+    next_chunk: u64,
+    /// The number of chunks that may be in flight.
+    window: u64,
+    /// The parts read so far, starting at `requested_chunk`.
+    parts: VecDeque<ViewPart>,
+    /// Whether a part is being read.
+    is_reading: bool,
+    /// Whether the last part was read.
+    is_fully_read: bool,
+    /// The feed number from which entries are retained for the peer.
+    feed_start: u64,
+    /// The total of applied bytes when the view was opened.
+    applied_bytes: u64,
+}
+
+impl SnapshotSender {
+    /// Handles a peer's request for a snapshot chunk.
+    pub(crate) fn handle_request(
+        &mut self,
+        request: ChunkRequest,
+        sequencer: &Sequencer,
+        feed_sender: &FeedSender,
+        cx: &mut Context,
+        out: &mut Output,
+    ) {
+        let ChunkRequest { from, transfer, chunk } = request;
+        if cx.lifecycle.is_empty() {
+            return;
+        }
+        if transfer == 0 && chunk == 0 {
+            self.open_view(from, sequencer, feed_sender, cx, out);
+        }
+        let now = cx.now;
+        let view = self.sending.get_mut(&from).filter(|view| transfer == 0 || view.transfer == transfer);
+        let Some(view) = view else {
+            return cx.send_body(ReplicaSet::one(from), false, Body::SnapshotGone { transfer }, out);
+        };
+        view.used_at = now;
+        if chunk == view.requested_chunk {
+            (view.next_chunk, view.window) = (chunk, 1);
+        } else if transfer != 0 && chunk > view.requested_chunk && chunk - view.requested_chunk <= view.parts.len() as u64 {
+            view.parts.drain(..(chunk - view.requested_chunk) as usize);
+            (view.requested_chunk, view.next_chunk) = (chunk, view.next_chunk.max(chunk));
+            view.window = (2 * view.window).min(CHUNKS_IN_FLIGHT_MAX);
+        } else {
+            // A stale request.
+            return;
+        }
+        self.send_chunks(from, cx, out);
+    }
+
+    /// Handles a view part that the driver has read. `None` means that the view is no longer available.
+    pub(crate) fn handle_view_part(&mut self, transfer: u64, part: Option<ViewPart>, cx: &Context, out: &mut Output) {
+        let Some((&peer, view)) = self.sending.iter_mut().find(|(_, view)| view.transfer == transfer) else { return };
+        if let Some(part) = part {
+            (view.is_reading, view.is_fully_read) = (false, part.last);
+            view.parts.push_back(part);
+            return self.send_chunks(peer, cx, out);
+        }
+        self.sending.remove(&peer);
+        cx.send_body(ReplicaSet::one(peer), false, Body::SnapshotGone { transfer }, out);
+    }
+
+    /// Closes idle views. A peer is silent while it installs a snapshot, which on a slow or busy machine takes about as long as the
+    /// transfer. If the entries after the view were truncated by then, the peer would have to restart indefinitely. A view that retains too
+    /// many entries is closed regardless.
+    pub(crate) fn close_idle_views(&mut self, feed_sender: &FeedSender, cx: &Context) {
+        let (now, idle_timeout) = (cx.now, cx.settings.config.election * VIEW_IDLE_ELECTIONS);
+        let (applied_bytes, retained_max) = (feed_sender.applied_bytes(), cx.settings.transfer_retained_bytes_max);
+        self.sending.retain(|_, view| {
+            let is_active = now.since(view.used_at) < idle_timeout.max(view.used_at.since(view.opened_at) * 2);
+            is_active && applied_bytes - view.applied_bytes <= retained_max
+        });
+    }
+
+    /// Closes a peer's view once its reported durable frontier covers the view.
+    pub(crate) fn close_if_stored(&mut self, peer: ReplicaId, stored: &Frontier) {
+        if self.sending.get(&peer).is_some_and(|view| stored.covers(&view.frontier)) {
+            self.sending.remove(&peer);
+        }
+    }
+
+    /// Lowers `floor` to the frontiers of outgoing snapshots, because a peer needs the entries after the snapshot that it installs. Idle
+    /// views are closed, so they do not block truncation for long.
+    pub(crate) fn limit_floor(&self, floor: &mut Frontier) {
+        let epoch = floor.epoch;
+        self.sending.values().filter(|view| view.frontier.epoch == epoch).for_each(|view| floor.intersect_prefix(&view.frontier));
+    }
+
+    /// The feed number from which entries must be retained for peers that are receiving a snapshot.
+    pub(crate) fn retained_feed_start(&self) -> Option<u64> {
+        self.sending.values().map(|view| view.feed_start).min()
+    }
+
+    /// Whether a view is still being sent. The driver closes all other views.
+    pub(crate) fn needs_view(&self, view: u64) -> bool {
+        self.sending.values().any(|sent| sent.transfer == view)
+    }
+
+    /// Opens a view for a peer. An existing view is reused if none of it was sent, or only the first chunk very recently, so that a
+    /// duplicated request does not start a second transfer. If the peer has received a whole view and starts again, that view was unusable,
+    /// and it gets a new one.
+    fn open_view(&mut self, peer: ReplicaId, sequencer: &Sequencer, feed_sender: &FeedSender, cx: &mut Context, out: &mut Output) {
+        let (now, election) = (cx.now, cx.settings.config.election);
+        let is_reusable = |view: &OutgoingSnapshot| {
+            let has_more = view.parts.front().is_none_or(|part| !part.last);
+            view.requested_chunk == 0 && view.first_sent_at.is_none_or(|at| has_more && now.since(at) < election)
+        };
+        if self.sending.get(&peer).is_some_and(is_reusable) {
+            return;
+        }
+        // Unique across members and process runs.
+        let transfer = cx.rng.next_u64() | 1;
+        let (frontier, feed_start, applied_bytes) = (sequencer.frontier(), feed_sender.end(), feed_sender.applied_bytes());
+        let view = OutgoingSnapshot {
+            transfer,
+            frontier,
+            feed_start,
+            applied_bytes,
+            opened_at: now,
+            used_at: now,
+            first_sent_at: None,
+            requested_chunk: 0,
+            next_chunk: 0,
+            window: 1,
+            parts: VecDeque::new(),
+            is_reading: true,
+            is_fully_read: false,
+        };
+        self.sending.insert(peer, view);
+        out.view_requests.push(ViewRequest::Open(transfer));
+    }
+
+    /// Sends the buffered chunks that the window allows, and requests the next read.
+    fn send_chunks(&mut self, peer: ReplicaId, cx: &Context, out: &mut Output) {
+        let now = cx.now;
+        let Some(view) = self.sending.get_mut(&peer) else { return };
+        if !view.is_reading && !view.is_fully_read && (view.parts.len() as u64) < CHUNKS_IN_FLIGHT_MAX {
+            view.is_reading = true;
+            out.view_requests.push(ViewRequest::Next(view.transfer));
+        }
+        let (transfer, first) = (view.transfer, view.next_chunk);
+        let parts = view.parts.iter().take(view.window as usize).skip((first - view.requested_chunk) as usize);
+        let chunks: Vec<_> = (first..).zip(parts.cloned()).collect();
+        view.next_chunk += chunks.len() as u64;
+        if !chunks.is_empty() {
+            view.first_sent_at.get_or_insert(now);
+        }
+        for (chunk, ViewPart { entries, last }) in chunks {
+            let bytes = EncodedChunk { transfer, chunk, last, entries }.encode(cx.settings.config.group, cx.epoch());
+            out.sends.push(OutgoingMessage { to: peer, urgent: false, bytes });
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Truncation: computes the *floor*, the point up to which decisions may be dropped from the protocol's memory and from the log.
+
+use super::Storage;
+use crate::context::Context;
+use crate::peers::{LAG_INSTANCES_MAX, Peer, Peers, liveness_timeout};
+use crate::replication::Replication;
+use crate::snapshot::sender::SnapshotSender;
+use concur_core::{AnyInput, Floor, Frontier, Ordering, Phase, ReplicaSet};
+
+impl Storage {
+    /// Recomputes the truncation point, and passes it to the protocol if it has advanced.
+    pub(crate) fn advance_floor(&mut self, peers: &Peers, snapshot_sender: &SnapshotSender, replication: &mut Replication, cx: &Context) {
+        if !cx.lifecycle.is_voter() || self.stored.epoch != cx.epoch() {
+            return;
+        }
+        let floor = match cx.settings.strategy.traits.order {
+            _ if cx.settings.strategy.traits.floor == Floor::AllVoters => self.common_floor(cx.settings.config.others(), peers, cx),
+            // The floor is already up to date.
+            Ordering::Total if self.stored == self.floor => None,
+            Ordering::Total => Some(self.stored.clone()),
+            Ordering::Partial if cx.settings.absence_max.is_none() => self.common_floor(self.up_to_date_voters(peers, cx), peers, cx),
+            Ordering::Partial => self.common_floor(cx.settings.config.others(), peers, cx),
+        };
+        let Some(mut floor) = floor else { return };
+        snapshot_sender.limit_floor(&mut floor);
+        floor.join(&self.floor);
+        if floor != self.floor {
+            self.floor.clone_from(&floor);
+            replication.push_input(AnyInput::Floor(floor));
+        }
+    }
+
+    /// The prefix of each lane that this replica and all `others` hold durably, if they have all reported and together form a quorum.
+    ///
+    /// In a partial order, two replicas may each have applied an instance that the other has not. If both truncated it, neither snapshot
+    /// could replace the other's state, so an instance that a voter lacks is never truncated. An absent voter blocks truncation until the
+    /// others demote it (`membership::automatic_changes`). With static membership, truncation does not wait for it. In that case, if the
+    /// only replica that saw both sides of a partition is lost, each side permanently lacks the instances that the other truncated.
+    fn common_floor(&self, others: ReplicaSet, peers: &Peers, cx: &Context) -> Option<Frontier> {
+        let config = &cx.settings.config;
+        let mut floor = self.stored.clone();
+        for id in others.iter() {
+            // A member that has not entered this epoch holds none of its instances.
+            floor.intersect_prefix(peers.get(id)?.stored.as_ref().filter(|stored| stored.epoch >= config.epoch)?);
+        }
+        config.quorums.is_quorum(Phase::Accept, others.with(config.me)).then_some(floor)
+    }
+
+    /// The voters that have been in contact recently and do not lag far.
+    fn up_to_date_voters(&self, peers: &Peers, cx: &Context) -> ReplicaSet {
+        let config = &cx.settings.config;
+        let own_count = self.stored.count();
+        let keeps_up = |stored: &Frontier| {
+            let peer_count = if stored.epoch < config.epoch { 0 } else { stored.count() };
+            own_count.saturating_sub(peer_count) <= LAG_INSTANCES_MAX
+        };
+        let is_up_to_date =
+            |peer: &Peer| cx.now.since(peer.last_contact) <= liveness_timeout(cx) && peer.stored.as_ref().is_none_or(keeps_up);
+        config.others().iter().filter(|id| peers.get(*id).is_some_and(is_up_to_date)).collect()
+    }
+}
