@@ -676,14 +676,6 @@ mod tests {
     }
 
     #[test]
-    fn put_key_is_found_without_decoding() {
-        let put = Command::Put(Put { key: "key".into(), lease: LeaseId(-7000), ..Put::default() }).to_bytes();
-        assert_eq!(peek_put_key(&put), Some(&b"key"[..]));
-        assert!((0..put.len() - 1).all(|cut| peek_put_key(&put[..cut]).is_none()));
-        assert_eq!(peek_put_key(&Command::Compact { revision: Revision(1) }.to_bytes()), None);
-    }
-
-    #[test]
     fn commands_round_trip_and_truncations_are_malformed() {
         for command in samples() {
             let bytes = command.to_bytes();

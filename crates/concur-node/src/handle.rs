@@ -19,7 +19,9 @@ pub use token::{ReadOptions, TokenRefused, TokenRequest, TokenResult};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, ReadToken, SessionId, StateMachine, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
-pub use concur_replica::{BATCHES_IN_FLIGHT_MAX, Consistency, Level, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp};
+pub use concur_replica::{
+    BATCHES_IN_FLIGHT_MAX, Consistency, Level, MemberState, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp,
+};
 use concur_store::engine::{EngineError, EngineReader, StateView};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -71,8 +71,8 @@ pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Volume;
 pub use concur_node::NodeError;
 pub use concur_node::handle::{
-    Answer, GroupStatus, Handle, Level as ReadLevel, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session, SnapshotSource,
-    Stamp, TokenRefused,
+    Answer, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session,
+    SnapshotSource, Stamp, TokenRefused,
 };
 pub use concur_server::NodeOptions;
 

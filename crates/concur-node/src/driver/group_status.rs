@@ -5,6 +5,7 @@ use super::local_replica::LocalReplica;
 use super::reports::GroupCondition;
 use crate::handle::{GroupStatus, MemberStatus};
 use concur_core::{ReplicaId, StateMachine};
+use concur_replica::MemberState;
 
 impl<M: StateMachine> LocalReplica<M> {
     /// The group's status, without the fields that its background tasks add.
@@ -14,7 +15,8 @@ impl<M: StateMachine> LocalReplica<M> {
         GroupStatus {
             group: self.id,
             configuration: replica.configuration.clone(),
-            seat: replica.role,
+            state: replica.role,
+            seat: replica.role.as_str(),
             change: replica.change.clone(),
             lead_waits: replica.pending_leader_transfer.clone(),
             passage: replica.epoch_change_duration,
@@ -82,7 +84,7 @@ impl<M: StateMachine> LocalReplica<M> {
         let status = self.replica.status();
         let settings = self.replica.settings();
         // If the protocol is leaderless, or this replica does not track the leader, a voter acts as the leader.
-        let knows_leader = settings.strategy.traits.has_leader && status.role == "voter";
+        let knows_leader = settings.strategy.traits.has_leader && status.role == MemberState::Voter;
         let leader = if knows_leader { status.protocol.leader } else { acting_leader(self, nodes, status.role) };
         self.cached_status.role = status.protocol.role;
         self.cached_status.leader = leader;
@@ -92,7 +94,7 @@ impl<M: StateMachine> LocalReplica<M> {
         self.cached_status.stored_at = (status.stored.epoch.0, status.stored.count());
         self.cached_status.unapplied = status.unexecuted as u64 + status.protocol.undecided;
         self.cached_status.pending = (status.pending_commands + status.batches_in_flight) as u64;
-        if status.role == "voter" && self.cached_status.logged_leader != leader {
+        if status.role == MemberState::Voter && self.cached_status.logged_leader != leader {
             log_leader(self, nodes);
             self.cached_status.logged_leader = leader;
         }
@@ -129,14 +131,14 @@ fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes) 
 }
 
 /// Returns the acting leader of a leaderless group: the first reachable voter, provided that a quorum is reachable.
-fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes, role: &str) -> Option<ReplicaId> {
+fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes, role: MemberState) -> Option<ReplicaId> {
     let config = &local.replica.settings().config;
     let reachable = local.member_ids.connected_replicas(nodes).with(config.me).intersection(config.voters());
     // A hung member keeps its connections open, so prefer responsive ones.
     let responsive = Some(reachable.minus(local.replica.unresponsive())).filter(|responsive| !responsive.is_empty()).unwrap_or(reachable);
     let first = local.replica.settings().configuration.first.filter(|&first| responsive.contains(first));
-    let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, reachable) && role != "joining";
+    let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, reachable) && role != MemberState::Joining;
     // A learner reaches the voters through any one of them.
-    let is_available = has_quorum || (role == "observer" && !reachable.is_empty());
+    let is_available = has_quorum || (role == MemberState::Observer && !reachable.is_empty());
     is_available.then(|| first.or_else(|| responsive.iter().next()))?
 }

@@ -2,6 +2,7 @@
 
 use concur_core::{Frontier, GroupId};
 use concur_peers::{Configuration, Member};
+use concur_replica::MemberState;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +40,10 @@ pub struct GroupStatus {
     /// The current configuration.
     #[serde(serialize_with = "serialize_shared")]
     pub configuration: Arc<Configuration>,
-    /// This node's role in the configuration: "voter", "observer", "joining", "sealed" or "removed".
+    /// This node's state in the group.
+    #[serde(skip)]
+    pub state: MemberState,
+    /// The name of `state`: "voter", "observer", "joining", "sealed" or "removed".
     pub seat: &'static str,
     /// A description of this node's pending membership change, if any.
     pub change: Option<String>,
