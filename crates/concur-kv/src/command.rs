@@ -7,7 +7,6 @@ use crate::auth::{Account, AuthCommand, COMMAND_AS_TAG, QUERY_AS_TAG, put_accoun
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
 use concur_core::wire::put_varint;
-use concur_core::wire::take_varint;
 use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
 /// The encoding version of commands, queries and their responses.
