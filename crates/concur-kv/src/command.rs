@@ -7,7 +7,6 @@ use crate::auth::{Account, AuthCommand, COMMAND_AS_TAG, QUERY_AS_TAG, put_accoun
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
 use concur_core::wire::put_varint;
-use concur_core::wire::take_varint;
 use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
 /// The encoding version of commands, queries and their responses.
@@ -393,14 +392,6 @@ fn get_signed(r: &mut Reader) -> Result<i64, Malformed> {
     Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
 }
 
-/// Returns the key of an encoded command that starts like a plain put, without decoding the rest.
-pub(crate) fn peek_put_key(command: &[u8]) -> Option<&[u8]> {
-    let &[FORMAT, 0, _flags, ref rest @ ..] = command else { return None };
-    let mut rest = rest;
-    let (_lease, key_bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
-    rest.get(..usize::try_from(key_bytes).ok()?)
-}
-
 // Most commands are puts, so the flags are packed into one byte.
 impl Wire for Put {
     fn put(&self, out: &mut Vec<u8>) {
@@ -681,14 +672,6 @@ mod tests {
             AuthCommand::RoleGrantPermission { name: role.clone(), permission: Some(permission) },
             AuthCommand::RoleRevokePermission { name: role, key, range_end: Bytes::new() },
         ]
-    }
-
-    #[test]
-    fn put_key_is_found_without_decoding() {
-        let put = Command::Put(Put { key: "key".into(), lease: LeaseId(-7000), ..Put::default() }).to_bytes();
-        assert_eq!(peek_put_key(&put), Some(&b"key"[..]));
-        assert!((0..put.len() - 1).all(|cut| peek_put_key(&put[..cut]).is_none()));
-        assert_eq!(peek_put_key(&Command::Compact { revision: Revision(1) }.to_bytes()), None);
     }
 
     #[test]

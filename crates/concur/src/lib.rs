@@ -41,7 +41,10 @@ mod prediction;
 pub mod regions;
 mod round_trips;
 mod scenario;
+mod schema;
 mod security;
+mod serialize;
+mod settings;
 mod spelling;
 #[cfg(feature = "serve")]
 mod standalone;
@@ -58,17 +61,21 @@ pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, find, registry};
+#[cfg(feature = "serve")]
+pub use concur_http::{HttpRules, ServeLimits};
 pub use concur_kv as kv;
 pub use concur_kv::{Kv, KvError, Retention};
-pub use concur_network::Volume;
-pub use concur_server::ETCD_VERSION;
-pub use concur_server::handle::{
-    Answer, GroupStatus, Handle, Level as ReadLevel, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session, SnapshotSource,
-    Stamp, TokenRefused,
-};
-pub use concur_server::node::{NodeError, NodeOptions};
+pub use concur_kv_service::ETCD_VERSION;
 #[cfg(feature = "serve")]
-pub use concur_server::{HttpRules, auth::AuthOptions, serve::ServeLimits};
+pub use concur_kv_service::auth::AuthOptions;
+pub use concur_network::Volume;
+pub use concur_node::NodeError;
+pub use concur_node::handle::{
+    Answer, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session,
+    SnapshotSource, Stamp, TokenRefused,
+};
+pub use concur_server::NodeOptions;
+
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};
@@ -77,6 +84,7 @@ pub use prediction::{Latency, Prediction};
 pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};
 pub use security::Security;
+pub use settings::Setting;
 #[cfg(feature = "serve")]
 pub use standalone::ServeOptions;
 pub use store::{ReadResponse, Store, StoreError, TokenError};
@@ -110,7 +118,7 @@ pub mod watch {
     #[doc(hidden)]
     pub use crate::store::WatchStream as Watching;
     pub use crate::store::{Watch, WatchError, WatchStream};
-    pub use concur_server::watch::KeyChange;
+    pub use concur_kv_service::watch::KeyChange;
 }
 
 /// Runs the README's example as a doctest.

@@ -256,8 +256,8 @@ impl Default for Limits {
         Self {
             request_bytes_max: 3 << 19, // 1.5 MiB, as in etcd.
             batch_bytes_max: 1 << 20,
-            batches_in_flight_max: concur_server::handle::BATCHES_IN_FLIGHT_MAX,
-            pending_commands_max: concur_server::handle::PENDING_COMMANDS_MAX,
+            batches_in_flight_max: concur_node::handle::BATCHES_IN_FLIGHT_MAX,
+            pending_commands_max: concur_node::handle::PENDING_COMMANDS_MAX,
             retained_bytes_max: 8 << 20,
             value_cache_bytes: 32 << 20,
             quota_bytes: 2 << 30,
@@ -270,6 +270,13 @@ impl Member {
     /// Creates a member with weight 1 and no region.
     pub fn new(name: impl Into<String>, peer: impl Into<String>, client: impl Into<String>) -> Self {
         Self { name: name.into(), region: String::new(), peer: peer.into(), client: client.into(), weight: 1 }
+    }
+}
+
+impl Link {
+    /// Returns a link without regions, for a reader to fill in.
+    pub(crate) fn blank() -> Self {
+        Self { between: Default::default(), round_trip: Duration::ZERO }
     }
 }
 

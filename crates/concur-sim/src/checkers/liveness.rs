@@ -8,6 +8,7 @@ use crate::world::events::Event;
 use crate::world::local_group::RunningReplica;
 use crate::world::node::QUIET_CHECKPOINTS;
 use concur_peers::Role;
+use concur_replica::MemberState;
 use concur_store::log::BLOCK_BYTES;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ impl World<'_> {
             self.check_log_sizes()?;
             let mut groups = 0..self.groups.len();
             return groups.try_for_each(|group| {
-                let result = self.drain_watcher(group).and_then(|()| self.compare_states(group));
+                let result = self.check_converged_machines(group).and_then(|()| self.compare_states(group));
                 result.map_err(|violation| self.tag_group(group, violation))
             });
         };
@@ -82,7 +83,8 @@ impl World<'_> {
         let status = running.replica.status();
         let expected_role = match member.role {
             Role::Promised { .. } => return Some("is still waiting for its promotion"),
-            role => role.name(),
+            Role::Voter => MemberState::Voter,
+            Role::Observer => MemberState::Observer,
         };
         let lags = [
             (node.is_compromised_in(group) && self.schedule.operated, "was not rebuilt"),
@@ -146,6 +148,13 @@ impl World<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Passes the running replicas' state machines to the kind's checker.
+    fn check_converged_machines(&mut self, group: usize) -> Result<(), Violation> {
+        let running = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.running(group)?)));
+        let machines: Vec<_> = running.map(|(index, running)| (index, running.replica.machine().inner())).collect();
+        self.groups[group].checker.check_converged(&machines)
     }
 
     /// Checks that replicas with equal frontiers have equal states, including their sessions.
