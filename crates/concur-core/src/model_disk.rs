@@ -1,4 +1,6 @@
 //! A disk model for model checkers, scenarios and tests that drive a protocol without a replica.
+//!
+//! The exhaustive search does not need it: a crash is the only event that it allows between a step and its sync.
 
 use crate::{ReplicaSet, Ticket};
 

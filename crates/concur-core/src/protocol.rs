@@ -10,6 +10,12 @@
 //!
 //! The trait leaves out membership, log positions, truncation, leaders, snapshots, sockets and clocks. The replica implements the
 //! mechanisms that all protocols share: batching, forwarding, retries, deduplication and catch-up by snapshot.
+//!
+//! The instances of a lane are numbered from 0 and bounds are exclusive, so an empty log, an empty lane and an empty dependency need no
+//! special case.
+//!
+//! Only the protocol knows that its peers have truncated entries that it lacks, so it requests the snapshot. The replica transfers the
+//! state and reports `Installed` once it is durable; the protocol never sees the state.
 
 use crate::{
     BatchId, BootCount, Delay, Epoch, Frontier, GroupId, Instance, LaneId, Phase, QuorumSystem, ReadId, ReplicaId, ReplicaSet, Rng, Run,

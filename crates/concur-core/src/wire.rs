@@ -6,6 +6,8 @@
 //!
 //! There is no derive macro: [`wire_struct!`](crate::wire_struct) and [`wire_enum!`](crate::wire_enum) list the fields in the order in
 //! which they are written. The envelope around a message or record carries the version, not each value.
+//!
+//! A serialisation library would copy payloads, or add a dependency to the crate on which all others depend.
 
 use bytes::Bytes;
 use std::cell::Cell;

@@ -7,6 +7,9 @@
 //! [`find`]. The same line generates the constants of [`DecisionMaking`] and the family enums, such as [`Leadership`].
 //!
 //! This crate performs no I/O: a replica drives the protocols.
+//!
+//! File names follow the phases: `restart.rs` rebuilds a voter from its records, and `recovery.rs`, where it exists, finishes an instance
+//! that another replica began.
 
 mod registry;
 

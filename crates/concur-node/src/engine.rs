@@ -1,4 +1,8 @@
 //! Opening a node's engine, and handling a state machine's failure to read from it.
+//!
+//! A file above 256 MiB is verified in the background. Until then each read verifies its own value, so the member may vote, lead and serve
+//! at once: corruption can stop it, but cannot change a reply. Meanwhile the engine writes nothing, and the member sends no snapshot and
+//! does not count as caught up. The driver blocks if 256 MiB of changes accumulate.
 
 use super::error::{NodeError, io};
 use concur_core::StateLost;

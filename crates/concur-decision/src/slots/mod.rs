@@ -2,6 +2,9 @@
 //!
 //! This module is protocol-agnostic. Each protocol has its own ballots, quorums and timers, and defines what a vote means and when it
 //! counts.
+//!
+//! The protocols share nothing else. Multi-Paxos and Fast Paxos both elect and prepare, but they elect different roles, and their promises
+//! have different meanings.
 
 pub(super) mod catch_up;
 mod log;

@@ -18,6 +18,9 @@
 //! loaded by a full scan.
 //!
 //! A store with per-key ordering has no stored index, because its state keys do not show which records have changed.
+//!
+//! Only a large store, by default from about a million versions, writes a stored index, at a rate proportional to its writes. The index is
+//! not replicated state, so replicas need not agree on it.
 
 mod part;
 mod reader;

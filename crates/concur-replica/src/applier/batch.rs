@@ -1,4 +1,6 @@
 //! Applies the items of one batch, and replies to their clients.
+//!
+//! A reply is built only if a client waits at this replica, or a session must keep it.
 
 use super::reconciliation::apply_state_part;
 use super::{Applier, ApplyParts, BatchContext, PendingCommand, SuspendedBatch};

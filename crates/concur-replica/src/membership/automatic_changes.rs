@@ -1,5 +1,8 @@
 //! Changes that voters propose without a client: they promote members that have caught up, raise the feature level, confirm the first
 //! configuration, and demote absent voters.
+//!
+//! A member that replaces another is promoted by the same entry that removes the other. An absent voter is demoted to an observer only in a
+//! leaderless group, and only if the others form a quorum without it.
 
 use super::reconfiguration::{check_promotable, level_of};
 use super::{ChangeParts, Membership};

@@ -8,6 +8,9 @@
 //! - for a time proportional to the excess of recent commit latency over the minimum, so it waits when members are busy but not when they
 //!   are distant;
 //! - until any other batch is forwarded, which needs a sync anyway.
+//!
+//! Under light load nothing waits. Bundling saves 16% of the server CPU time per put at 64 clients and 9% at 256 (three nodes on two
+//! cores). It costs a wait of at most 10 ms with the default `batch_spacing`.
 
 use super::windowed_min::WindowedMin;
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Time, Value};

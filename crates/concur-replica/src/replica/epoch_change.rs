@@ -31,6 +31,9 @@
 //!
 //! The first leader may skip the election only in the process run that applied the entry, because a later run cannot know which messages
 //! the earlier run sent.
+//!
+//! The log has no record for the start of an epoch. The state at the entry must be durable in the engine anyway, and a single write cannot
+//! contradict another. The cost is one engine sync per epoch change.
 
 use super::Replica;
 use crate::api::{Output, Reply};

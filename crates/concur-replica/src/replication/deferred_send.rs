@@ -11,6 +11,9 @@
 //! rediscover the fastest. While all writes arrive through one member, the quorum includes that member.
 //!
 //! These are only hints to the driver. Every message is sent, and the replica's behaviour does not depend on them.
+//!
+//! The node defers a message by up to 3 ms, and only on a busy link. So a write takes up to 3 ms longer if a voter of that quorum stalls,
+//! and watches and local reads at the other voters lag by as much.
 
 use crate::context::Context;
 use concur_core::{AnyInput, Phase, ReplicaId, ReplicaSet, Value};

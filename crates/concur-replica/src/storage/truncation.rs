@@ -1,4 +1,7 @@
 //! Truncation: computes the *floor*, the point up to which decisions may be dropped from the protocol's memory and from the log.
+//!
+//! In a total order a replica may truncate whatever it holds durably, because a member that lags further gets a snapshot. Entries after a
+//! snapshot are kept during its transfer; otherwise a member of a busy group would never catch up.
 
 use super::Storage;
 use crate::context::Context;

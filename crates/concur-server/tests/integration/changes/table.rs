@@ -121,7 +121,7 @@ changes! {
     "3.5.8" "15619" Auth "a permission with an empty key range is rejected" => here(auth::permission_on_empty_range_is_rejected);
     "3.5.0" "13086" Auth "a grant request without a permission is rejected" => here(auth::permission_on_empty_range_is_rejected);
     "3.7.0" "21929" Auth "tokens are accepted in plain HTTP headers" => here(auth::token_is_accepted_in_either_header);
-    "3.5.8" "15676" Auth "a token without a user or a revision is rejected" => there("crates/concur-server/src/auth/jwt.rs" forged_and_expired_tokens_are_rejected);
+    "3.5.8" "15676" Auth "a token without a user or a revision is rejected" => there("crates/concur-kv-service/src/auth/jwt.rs" forged_and_expired_tokens_are_rejected);
     "3.5.5" "14409" Auth "users survive a restart" => there("tests/system/single_node.rs" users_survive_kill_and_must_reauthenticate);
     "3.5.6" "14648" Auth "users reach a member that catches up from a snapshot" => there("crates/concur-kv/tests/integration/auth.rs" users_and_roles_are_stored_and_affect_the_digest);
     "3.5.8" "15653" Auth "a password is removed from the request once it is checked" => not("only the hash of a password is proposed; no log contains a password");
